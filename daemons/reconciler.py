@@ -18,17 +18,19 @@ from fleet.config.notify_file import read_notify_file
 from fleet.ledger.records.control_plane import pauses
 from fleet.ledger.records.control_plane.leases import LeaderLease
 from fleet.measure.host_health import SYSTEM_PATHS, HostMeter, is_host_service
+from fleet.model.fencing.fence_conditions import why_manual
 from fleet.model.fencing.fence_devices import FenceDevice
 from fleet.queue.connection import connect, ping
 from fleet.queue.jobs import WakeUps
 from fleet.services.audit import lost_writes, survey
 from fleet.services.base.daemon import BROKEN, DONE, Daemon, DaemonContext
 from fleet.services.base.wake import record_eviction
-from fleet.services.fencing import control_hosts
+from fleet.services.fencing import control_hosts, fleet_facts
 from fleet.services.fencing.daily_test import FenceTester
 from fleet.services.fencing.fence import Fencer
 from fleet.services.fencing.recovery_forecast import Forecaster
 from fleet.services.fencing.service_watch import ApiProbe, ServiceWatch
+from fleet.services.fencing.vouching import PowerReader
 from fleet.services.monitoring import server_certificates
 from fleet.services.notifications import threads as notifications
 from fleet.services.notifications.heartbeat import Part
@@ -74,7 +76,8 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
     own_device = daemon.prepared.get(settings.node_name)
 
     def must_stand_back() -> bool:
-        if own_device and not own_device.manual and control_hosts.must_stand_back(db, settings.node_name):
+        may_be_fenced = own_device is not None and why_manual(own_device, context.configuration()) is None
+        if may_be_fenced and control_hosts.must_stand_back(db, settings.node_name):
             return True
         return bool(settings.ceph_blocklist_key_file) and blocker.must_stand_back(db, settings.node_name)
 
@@ -84,7 +87,12 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
     def current_lease() -> LeaderLease | None:
         return leadership.lease
 
+    def store_fleet_facts() -> None:
+        assert leadership.lease
+        fleet_facts.store(context, leadership.lease, daemon.prepared)
+
     scheduling = (
+        PeriodicTask(store_fleet_facts, fleet_facts.RENEW_SECONDS),
         PeriodicTask(lambda: survey.advance(context), survey.POLL_SECONDS),
         PeriodicTask(lambda: lost_writes.advance(context), lost_writes.POLL_SECONDS),
         PeriodicTask(lambda: returned_instances.resume_returned(context), seconds=3),
@@ -126,6 +134,8 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
         )
         fencing_thread = threading.Thread(target=fencer.run, args=(current_lease,), name="fencing", daemon=True)
         fencing_thread.start()
+        reader = PowerReader(db=db, devices=daemon.prepared, stop=daemon.stop)
+        threading.Thread(target=reader.run, args=(current_lease,), name="power-readings", daemon=True).start()
         forecast = partial(Forecaster(context, daemon.prepared).run, current_lease, daemon.stop)
         threading.Thread(target=forecast, name="recovery-forecast", daemon=True).start()
         blocking = partial(blocker.run, context, blocklist, current_lease, daemon.stop)

@@ -56,6 +56,9 @@ def fill(scenario: Scenario) -> As:
     """Do the work that ends within this release. Return a caller of `tenant`."""
     # No daemon publishes samples, so the last ones must last until a later release has finished the open work.
     scenario.configure("NODE_METRICS_MAX_AGE_SECONDS", SAMPLE_AGE_MAX_SECONDS)
+    for key in ("AUTO_EVACUATE", "AUTO_RETURN", "AUTO_LEAVE_BROKEN_HOST"):  # the fence file would turn them on
+        scenario.configure(key, "false")
+    scenario.configure("RECOVERY_PACE", "normal")
     basics.add_nodes(scenario)
     tenant = basics.add_namespaces(scenario)
     basics.add_instances(scenario, tenant)

@@ -64,6 +64,9 @@ CHANGED = {
     r"/decisions/\S+ record remedies \d+ text": "reworded; the change and its result are compared",
     r"/admin/config/\w+ meaning": "the help text was reworded",
     "/admin/config/CPU_MODEL (value|default|accepted)|/admin/snapshot config CPU_MODEL": "its default is `common`",
+    r"/admin/config/(AUTO_(EVACUATE|RETURN|LEAVE_BROKEN_HOST)|RECOVERY_PACE) (is_set|updated_at|updated_by)": (
+        "the upgrade stores the earlier default; the value is compared"
+    ),
     "/admin/config items": "has more keys; each old one is asked for by itself",
     r"\S+/events items kept \d+ sentence": "the wording may change; the message and the payload are compared",
     r"\S+/events items kept \d+ part": "numbers a decision's events, of which one may be skipped",

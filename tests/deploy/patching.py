@@ -91,7 +91,7 @@ def roll_out(site: PrivateNetwork, host_packages: Path) -> None:
         sf_node_cpu_reservation_threads=0,
         sf_node_disk_reservation_gb=0,
         sf_api_workers=1,
-        sf_cluster_config={"SCHEDULER_TARGET_LOAD": 0},
+        sf_cluster_config={"SCHEDULER_TARGET_LOAD": 0, "RECOVERY_PACE": "normal"},
     )
     done = site.play("site.yml")
     assert done.returncode == 0, done.output[-6000:]

@@ -10,14 +10,14 @@ TEMPLATE = Path(__file__).parents[2] / "deploy/ansible/roles/sf/templates/paths.
 
 
 @pytest.mark.parametrize(
-    ("fences_control_hosts", "store", "expected"),
+    ("has_fence_device", "store", "expected"),
     [
         (False, "/mnt/snapshots", ['ReadWritePaths="-/mnt/snapshots"']),
         (True, "/var/lib/sf/snapshots", []),
         (True, "/mnt/snapshots", ["ProtectSystem=full"]),
     ],
 )
-def test_sandbox_is_weakened_only_where_a_fenced_host_needs_that(fences_control_hosts, store, expected):
+def test_sandbox_is_weakened_only_where_a_fenced_host_needs_that(has_fence_device, store, expected):
     environment = SandboxedEnvironment(trim_blocks=True)
     environment.filters["bool"] = bool
     environment.tests["match"] = lambda text, pattern: bool(re.match(pattern, text))
@@ -28,7 +28,7 @@ def test_sandbox_is_weakened_only_where_a_fenced_host_needs_that(fences_control_
         sf_instances_path="/var/lib/sf/instances",
         sf_blobs_path="/var/lib/sf/blobs",
         sf_snapshots_path=store,
-        sf_fence_control_hosts=fences_control_hosts,
+        sf_fence={"agent": "ceph"} if has_fence_device else {},
     )
 
     assert [line for line in unit.splitlines() if store in line or line.startswith("ProtectSystem")] == expected

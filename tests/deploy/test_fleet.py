@@ -85,7 +85,7 @@ def site(wheel, host_packages):
             sf_api_workers=1,
             sf_user_id=64900,
             # The hosts report the load of the machine that runs the tests.
-            sf_cluster_config={"SHOW_NODES_TO_TENANTS": True, "SCHEDULER_TARGET_LOAD": 0},
+            sf_cluster_config={"SHOW_NODES_TO_TENANTS": True, "SCHEDULER_TARGET_LOAD": 0, "RECOVERY_PACE": "normal"},
         )
         (site.inventory / "host_vars").mkdir(exist_ok=True)
         (site.inventory / "host_vars/h2.json").write_text(json.dumps(H2))

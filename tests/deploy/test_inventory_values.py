@@ -196,10 +196,8 @@ def test_bad_value_stops_rollout_before_any_host_is_touched(tmp_path: Path, some
     assert not touched.exists()
 
 
-@pytest.mark.parametrize(
-    ("opt_in", "has_own_database", "manual"), [(None, False, "cmrd"), ("yes", False, ""), (True, True, "d")]
-)
-def test_servers_are_fenced_only_on_request(tmp_path: Path, opt_in, has_own_database, manual) -> None:
+@pytest.mark.parametrize(("has_own_database", "manual"), [(False, ""), (True, "d")])
+def test_servers_are_fenced_unless_nothing_says_what_they_run(tmp_path: Path, has_own_database, manual) -> None:
     def fence(address):
         return {"sf_fence": {"agent": "fence_ipmilan", "options": {"ip": address, "password": "{{ vaulted }}"}}}
 
@@ -211,8 +209,6 @@ def test_servers_are_fenced_only_on_request(tmp_path: Path, opt_in, has_own_data
     hypervisors["h"]["sf_node_name"] = "renamed"
     children = {group: {"hosts": {name: {}}} for group, name in groups.items()}
     values = {"vaulted": "s3cret", "ansible_connection": "local"}
-    if opt_in:
-        values["sf_fence_control_hosts"] = opt_in
     hypervisors["r"]["sf_address"] = "redis.invalid"
     hosts = tmp_path / "hosts.yml"
     hosts.write_text(
@@ -228,7 +224,7 @@ def test_servers_are_fenced_only_on_request(tmp_path: Path, opt_in, has_own_data
     assert done.returncode == 0, done.output[-4000:]
     devices = parse_devices(json.loads((tmp_path / "out").read_text()), "")
     assert {name for name, device in devices.items() if device.manual} == set(manual)
-    assert devices["r"].runs == ({"redis": "redis.invalid"} if opt_in else {})
+    assert devices["r"].runs == {"redis": "redis.invalid"}
     assert devices["renamed"].options == {"ip": "h", "password": "s3cret"}
 
 

@@ -40,6 +40,11 @@ PAUSE_SECONDS: Final = 0.05
 NODE_CPUS: Final = 3
 SETTINGS: Final = {
     "NODE_METRICS_MAX_AGE_SECONDS": "900",
+    # The reconciler has a fence file, but only some scenarios let it act by itself.
+    "AUTO_EVACUATE": "false",
+    "AUTO_RETURN": "false",
+    "AUTO_LEAVE_BROKEN_HOST": "false",
+    "RECOVERY_PACE": "normal",
     "CPU_OVERCOMMIT_RATIO": "1",
     "SCHEDULER_TARGET_LOAD": "0",
     "SCHEDULER_CACHE_TIMEOUT": "0",
@@ -194,6 +199,7 @@ class Cluster:
     def lose(self, node: str, *, keeps_power: bool = False) -> None:
         """Silence a node, and let an hour pass for its last sample. Only a simulated one can keep its power."""
         self._stop(node)
+        self.fence_agent.switch(node, on=keeps_power)
         if not self.hosts and not keeps_power:
             for domain in self.rig.driver(node).domains():
                 self.rig.driver(node).stop(domain.uuid, force=True)
@@ -203,6 +209,7 @@ class Cluster:
             execute(self.rig.db, f"UPDATE {table} SET {column} = {column} - 3600000000 WHERE {own}", node=node)
 
     def revive(self, node: str) -> None:
+        self.fence_agent.switch(node, on=True)
         self.start(node)
         self.publish(node)
         self._await_workers()

@@ -565,7 +565,7 @@ class AutoEvacuate(Outage):
     def resume(self) -> None:
         self.cluster.wait(lambda: any(fencing.task_id for fencing in fencings.listing(self.rig.db, 1)), "a fencing")
         self.await_task()
-        cluster_config.reset(self.rig.db, "AUTO_EVACUATE")
+        cluster_config.store(self.rig.db, "AUTO_EVACUATE", "false")
         self.cluster.revive(SOURCE)
 
     def check(self, *, done: bool) -> None:
@@ -592,7 +592,7 @@ class AutoReturn(AutoEvacuate):
             return [node.state for node in returns.under_way(self.rig.db)] == ["awaited"]
 
         self.cluster.wait(is_awaited, "the source is switched on")
-        cluster_config.reset(self.rig.db, "AUTO_RETURN")
+        cluster_config.store(self.rig.db, "AUTO_RETURN", "false")
         super().resume()
 
     def check(self, *, done: bool) -> None:

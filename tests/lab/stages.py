@@ -59,7 +59,8 @@ INVENTORY = {
     "sf_node_cpu_reservation_threads": 0,
     "sf_node_disk_reservation_gb": 0,
     # An emulated machine is always busy, and needs ten to twenty times as long for everything.
-    "sf_cluster_config": {"SCHEDULER_TARGET_LOAD": 0, "SCHEDULER_CACHE_TIMEOUT": 0},  # settings apply at once
+    # Settings apply at once, and an emulated machine may stall for longer than the fast pace allows.
+    "sf_cluster_config": {"SCHEDULER_TARGET_LOAD": 0, "SCHEDULER_CACHE_TIMEOUT": 0, "RECOVERY_PACE": "normal"},
     "sf_node_idle_cpu_percent": 15,
     "sf_health_seconds": 900,
     "sf_guest_shutdown_seconds": 300,

@@ -2,6 +2,7 @@
 
 import json
 import shutil
+from unittest.mock import ANY
 
 import pytest
 import yaml
@@ -52,7 +53,12 @@ def install(site):
     host.run(ADD_PACKAGES)
     for name in PORTS:
         start_device(host, name)
-    site.write_inventory(sf_fleet_wheel=str(images.build_wheel(site.folder)), sf_api_workers=1, sf_fence=ENTRY)
+    site.write_inventory(
+        sf_fleet_wheel=str(images.build_wheel(site.folder)),
+        sf_api_workers=1,
+        sf_fence=ENTRY,
+        sf_cluster_config={"AUTO_EVACUATE": False, "FENCE_CONTROL_HOSTS": False, "RECOVERY_PACE": "normal"},
+    )
     with (site.inventory / "hosts.yml").open("a") as hosts:
         yaml.safe_dump({"database_nodes": {"hosts": {"c1": {}}}}, hosts)  # which makes it a node
     done = site.play("site.yml", "--diff")
@@ -72,7 +78,8 @@ def fleet(host, command):
 
 
 def test_only_the_reconciler_can_read_the_file(host):
-    assert json.loads(host.path("/etc/sf/fence.json").read_text()) == {"nodes": {"c1": ENTRY | {"manual": True}}}
+    runs = dict.fromkeys(("control", "mariadb", "redis"), ANY)
+    assert json.loads(host.path("/etc/sf/fence.json").read_text()) == {"nodes": {"c1": ENTRY | {"runs": runs}}}
     assert host.run("stat -c '%U %G %a' /etc/sf/fence.json") == "root sf-fence 640"
     assert "sf-fence" not in host.run("id sf")
     units = ("sf-api", "sf-reconciler", "sf-resources")
@@ -138,7 +145,7 @@ def test_reconciler_sees_its_services_and_refuses_a_manual_node(host):
     for setting in ("NODE_METRICS_MAX_AGE_SECONDS 1", "FENCE_AFTER_SECONDS 1", "AUTO_EVACUATE true"):
         fleet(host, f"ctl set-config {setting}")
 
-    wait_until(lambda: "marks the node as manual" in host.run("journalctl --no-pager -u sf-reconciler"), "a refusal")
+    wait_until(lambda: "FENCE_CONTROL_HOSTS is off" in host.run("journalctl --no-pager -u sf-reconciler"), "a refusal")
 
     assert "fencing.service_gap" not in host.run("journalctl --no-pager -u sf-reconciler")
     assert host.run("""mariadb fleet -Ne 'SELECT stopped_at IS NOT NULL FROM nodes'""") == "1"

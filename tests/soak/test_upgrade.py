@@ -106,7 +106,9 @@ def site(tmp_path_factory):
             shutil.copy(check_out(LAST.commit, "requirements/run.txt", checkout), site.inventory)
             shutil.copytree(checkout / "wheels", site.folder / "shared/wheels", dirs_exist_ok=True)
             store = f"{SHARED_FOLDER}/snapshots"
-            checklist_site.install_from(site, checkout, sf_snapshots_path=store, sf_cluster_config=LAST_SETTINGS)
+            checklist_site.install_from(
+                site, checkout, sf_snapshots_path=store, sf_cluster_config=LAST_SETTINGS, sf_fence_control_hosts=True
+            )
             checklist_site.write_inventory(site, checklist_site.PAGE, "2. Write the inventory", sf_snapshots_path=store)
             shutil.copy(site.hosts["c1"].path("/var/lib/sf/admin.key"), site.inventory / "secrets")
         yield site

@@ -31,6 +31,7 @@ SENTENCES: Final[Mapping[str, Sentence]] = {
         "{key|A setting} was changed[ from {old}][ to {new}]",
     ),
     "condition muted": _condition_muted,
+    "default changed": "With the fleet, the default of {key|a setting} has changed[ from {old}][ to {new}]",
     "image added": "The image[ {image}] was added",
     "image removed": "The image[ {image}] was removed",
     "leftover purge requested": "The purge of the leftover[ {path}] was requested",

@@ -70,6 +70,8 @@ def _with_failures(opening: str) -> Sentence:
 def _fencing_requested(payload: Payload) -> str:
     if payload.get("action") == "check":
         return "A test of the fence agent was requested"
+    if payload.get("action") == "read":
+        return "The node was declared off, so fleet asks its fence device"
     subject = "A block of the node in Ceph" if payload.get("action") == "block" else "A power cut of the node"
     cause = ", because it is missing" if payload.get("automatic") else ""
     return f"{subject} was requested{cause}"
@@ -79,7 +81,8 @@ def _fencing_ended(payload: Payload) -> str:
     state = payload.get("state", "")
     if payload.get("action") == "block" and state == "done":
         return fill("The node is being blocked in Ceph, and may still be on[: {reason:summary}]", payload)
-    subject = "The test of the fence agent" if payload.get("action") == "check" else "The fencing"
+    subjects = {"check": "The test of the fence agent", "read": "The reading of the fence device"}
+    subject = subjects.get(payload.get("action", ""), "The fencing")
     return subject + fill(" {end|has ended}[, and the power is {power}][: {reason}]", payload, end=_ENDS.get(state))
 
 

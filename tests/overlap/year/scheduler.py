@@ -18,7 +18,7 @@ STRIDE_SHARE = 0.4  # of the time since the last change
 LONG_CALM_SECONDS = 1200  # no timer of a recovery is longer
 LONG_STRIDE_SHARE = 4
 # These threads would take half of the time. A node is not missing after two such pauses of `sf-resources`.
-PAUSE_SECONDS_MIN = {"sf-resources": 10, "probes": 60, "recovery-forecast": 240, "outage": 45}
+PAUSE_SECONDS_MIN = {"sf-resources": 10, "probes": 60, "recovery-forecast": 240, "outage": 45, "power-readings": 3600}
 
 
 @dataclass(eq=False)

@@ -60,6 +60,17 @@ def test_host_with_a_needed_server_keeps_its_power(site, runs, why):
     assert why in forecast(site).detail
 
 
+def test_setting_leaves_control_hosts_to_the_operator(site):
+    site.devices["n1"] = replace(site.devices["n1"], runs={"control": HOST})
+    site.configure(FENCE_CONTROL_HOSTS="false")
+
+    site.turn()
+
+    assert (site.refusals(), site.agent.calls) == (["manual"], [])
+    assert "FENCE_CONTROL_HOSTS is off" in forecast(site).detail
+    assert "n2" not in Forecaster(site.context, site.devices).find()
+
+
 def test_only_reconciler_leads_on_and_spares_its_host(site):
     change_settings(site, node_name="n1")
 
@@ -71,7 +82,9 @@ def test_only_reconciler_leads_on_and_spares_its_host(site):
 
 @pytest.mark.system
 def test_leader_on_a_missing_node_resigns_and_its_successor_fences_it(site):
-    site.configure(NODE_METRICS_MAX_AGE_SECONDS="300", FENCE_AFTER_SECONDS="1")
+    site.configure(
+        NODE_METRICS_MAX_AGE_SECONDS="300", FENCE_AFTER_SECONDS="1", AUTO_RETURN="false", RECOVERY_PACE="normal"
+    )
     leases.drop(site.db, site.lease)
     document = yaml.safe_load(site.agent.file.read_text())
     document["nodes"]["n1"]["runs"] = {"control": HOSTS[0], "redis": HOSTS[0]}

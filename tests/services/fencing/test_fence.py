@@ -341,7 +341,8 @@ def test_operator_fences_any_node_of_the_file_and_evacuates_nothing(site):
 def test_operators_fencing_is_repeated_unless_its_missing_node_has_returned(site, monkeypatch, name, returns, state):
     site.configure(AUTO_EVACUATE="false")
 
-    def time_out_once(_level, _watch):
+    def time_out_once(_level, _watch, before_off):
+        before_off()
         monkeypatch.setattr(fence_levels, "switch_off", switch_off)
         if returns:
             site.revive(storage="nfs")
@@ -354,7 +355,46 @@ def test_operators_fencing_is_repeated_unless_its_missing_node_has_returned(site
 
     assert fencing.state == state
     assert site.switched() == ([f"off {name}"] if state == "done" else [])
-    assert ("the node is no longer missing" in fencing.reason) is (state == "failed")
+    assert (fence.HAS_RETURNED in fencing.reason) is (state == "failed")
+
+
+@pytest.mark.parametrize("is_missing_again", [False, True])
+def test_waiting_request_spares_a_node_that_has_returned(site, is_missing_again):
+    site.configure(AUTO_EVACUATE="false")
+    request = fence.request(site.context, "n1", FenceAction.OFF, ADMIN.by)
+    site.revive(storage="nfs")
+    if is_missing_again:
+        site.silence("n1", 130)
+
+    site.turn()
+
+    ended = fencings.get(site.db, request.id)
+    assert (ended.state, ended.reason, site.agent.calls) == ("cancelled", fence.HAS_RETURNED, [])
+
+
+def test_second_outlet_is_spared_if_the_node_returns_after_the_first(site, monkeypatch):
+    site.configure(AUTO_EVACUATE="false")
+    site.devices["n1"] = replace(site.devices["n1"], options={"plug": "a,b"})
+    power_off = Mock(side_effect=lambda _device, _watch: site.revive(storage="nfs"))
+    monkeypatch.setattr(fence_agent, "power_off", power_off)
+
+    ended = site.request("n1", "off")
+
+    assert (ended.state, power_off.call_count) == ("failed", 1)
+    assert fence.HAS_RETURNED in ended.reason
+
+
+def test_automatic_fencing_spares_a_node_that_returns_while_its_power_is_read(site, monkeypatch):
+    site.configure(AUTO_RETURN="true")
+
+    def hear_from_node(_level, _watch):
+        site.publish("n1", storage="nfs")
+
+    monkeypatch.setattr(fence_levels, "read_quickly", hear_from_node)
+
+    site.turn()
+
+    assert (site.fencing_states(), site.switched()) == (["cancelled"], [])
 
 
 def test_evacuation_by_hand_is_told_that_the_running_one_is_automatic(site):

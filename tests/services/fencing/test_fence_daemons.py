@@ -12,7 +12,7 @@ import pytest
 from fleet.ledger.nodes import outages
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.trial.control_plane import command_path
-from tests.servers import HOST
+from tests.servers import HOST, wait_until
 from tests.support.hosts.fence_agents import StandInAgent
 from tests.support.ledger.fleet_setup import execute, rows
 from tests.support.rigs.api_load import Api
@@ -62,6 +62,17 @@ def test_command_checks_and_fences_and_no_secret_gets_out(site, api):
     logs = "".join(path.read_text() for path in site.folder.glob("*.log"))
     assert "fencing ended" in logs
     assert "s3cret" not in logs + str([rows(site.db, f"SELECT * FROM {table}") for table in ("events", "fencings")])
+
+
+def test_device_turns_recovery_on_and_contradicts_the_operator(site, api):
+    site.start("reconciler", more=site.for_reconciler)
+    wait_until(lambda: cluster_config.load(site.db).auto_evacuate, seconds=WAIT_SECONDS_MAX, what="the default")
+    client = api.client()
+
+    refused = client.call("DELETE", "/nodes/n1?lost=true")
+
+    assert (refused.status, "reads on" in refused.body["detail"]) == (409, True)
+    assert client.call("DELETE", "/nodes/n3?lost=true").status == 204
 
 
 @pytest.mark.parametrize("daemon", ["resources", "worker"])

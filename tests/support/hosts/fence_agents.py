@@ -11,8 +11,8 @@ input=$(cat)
 echo "$input"
 echo "$input" | base64 >&2
 echo "$input" > input
-action=$(sed -n 's/^action=//p' input)
-plug=$(sed -n 's/^plug=//p' input)
+action=$(echo "$input" | sed -n 's/^action=//p')
+plug=$(echo "$input" | sed -n 's/^plug=//p')
 echo "$action $plug" $* >> calls
 [ ! -e "$action.sh" ] || . "./$action.sh"
 case $action in
@@ -39,6 +39,14 @@ class StandInAgent:
 
     def on(self, action: str, script: str) -> None:
         (self.folder / f"{action}.sh").write_text(script)
+
+    def switch(self, node: str, *, on: bool) -> None:
+        """As a person does, so that the agent has no call."""
+        marker = self.folder / f"{node}.off"
+        if on:
+            marker.unlink(missing_ok=True)
+        else:
+            marker.touch()
 
     def reset(self) -> None:
         """Switch all machines on, and forget the calls."""

@@ -22,6 +22,8 @@ from tests.support.scale.sizes import SOAK
 
 NO_CACHE: Final = {"SCHEDULER_CACHE_TIMEOUT": "0"}
 """Each process then sees a later change of a setting or of a network as soon as its request has returned."""
+SLOW_PACE: Final = {"RECOVERY_PACE": "normal"}
+"""A loaded machine then makes no node `missing`, and no sample overwrites within seconds what a test has stored."""
 
 
 def make_namesake(plane: LocalControlPlane, uuid: str, name: str) -> None:
@@ -40,6 +42,6 @@ def preset_plane(state: Path, settings: Mapping[str, str], **options: Any) -> Lo
     with closing(Database(plane.database_url or f"sqlite:///{state / 'fleet.db'}")) as db:
         migrate_quickly(db)
         state_example_settings(db)
-        for key, value in settings.items():
+        for key, value in {**SLOW_PACE, **settings}.items():
             cluster_config.store(db, key, value)
     return plane

@@ -52,6 +52,9 @@ def running_trial(folder: Path, *options: str) -> Iterator[Trial]:
             wait_until(lambda: ready.exists() or cluster.poll() is not None, seconds=SECONDS_MAX, what="the start")
             assert cluster.poll() is None, log.read_text()
             trial.fleet("ctl set-config SCHEDULER_TARGET_LOAD 0")  # the hosts report the load of this machine
+            # A test that switches a host off decides itself what follows.
+            for setting in ("AUTO_EVACUATE false", "AUTO_RETURN false", "RECOVERY_PACE normal"):
+                trial.fleet(f"ctl set-config {setting}")
             yield trial
         finally:
             cluster.terminate()

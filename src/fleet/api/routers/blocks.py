@@ -14,6 +14,7 @@ from fleet.ledger.nodes import blocks
 from fleet.model.body_problems import StrictModel
 from fleet.model.fencing.blocks import BlockState
 from fleet.model.input_errors import invalid
+from fleet.services.fencing import vouching
 from fleet.services.recovery import unblocking
 
 router = make_router("nodes", "/blocks")
@@ -33,7 +34,10 @@ class BlocksAnswer(ResponseModel):
 
 
 class LiftBody(StrictModel):
-    fenced: bool = Field(default=False, description="Confirms that the host is off, or has restarted since its block")
+    fenced: bool = Field(
+        default=False,
+        description="Confirms that the host is off or, without a fence device, has restarted since its block",
+    )
 
 
 @router.get("", operation_id="block_list")
@@ -50,4 +54,7 @@ def lift_block(
     """Have the reconciler take a removed node off Ceph's blocklist."""
     if not body.fenced:
         raise invalid("fenced", "must be true; power the host off first, or its old guests could write again")
+    block = blocks.get(ctx.database, name)
+    if block is not None and block.is_removed:
+        vouching.require_not_on(ctx, name, caller.by)
     return BlockAnswer.of(unblocking.lift_removed(ctx.database, name, caller.by))

@@ -30,8 +30,11 @@ class FenceBody(StrictModel):
 class FencingAnswer(ResponseModel):
     id: str
     node: str
-    action: FenceAction = Field(description="`block`: the node is cut off from Ceph, and may still be on")
+    action: FenceAction = Field(
+        description="`block`: the node is cut off from Ceph, and may still be on; `read`: to check `fenced` or `lost`"
+    )
     automatic: bool
+    node_was_missing: bool = Field(description="at the request; fleet then sends no `off` once the node has returned")
     state: FencingState
     reason: NullIfEmpty
     power: Power | None = Field(description="what the agent read last")

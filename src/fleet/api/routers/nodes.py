@@ -38,6 +38,7 @@ from fleet.model.request import Name
 from fleet.model.tasks.task import PARALLEL, PARALLEL_MAX
 from fleet.services.audit.adopt import adopt
 from fleet.services.base.notices import notify
+from fleet.services.fencing import vouching
 from fleet.services.inventory import node_tokens, nodes
 from fleet.services.inventory.nodes import NodeBody, NodeChange, SampleBody
 from fleet.services.monitoring import hardware_map, pool_figures
@@ -203,14 +204,17 @@ class DrainBody(StrictModel):
 
 
 class EvacuateBody(StrictModel):
-    fenced: bool = Field(default=False, description="Confirms that the node is off; only a dry run may omit it")
+    fenced: bool = Field(
+        default=False,
+        description="Confirms that the node is off; refused while its fence device reads on. A dry run may omit it",
+    )
     rebuild: bool = Field(default=False, description="Recreate instances with local disks, without their data")
     restore: bool = Field(
         default=False, description="Give those the newest snapshot in their disk's history; this comes before `rebuild`"
     )
     roll_back: bool = Field(
         default=False,
-        description="A restored instance also gets the snapshot's version of the disks that have survived",
+        description="A snapshot also replaces those disks of its instance that have survived",
     )
     snapshots: dict[Name, Name] = Field(
         default={},
@@ -303,9 +307,10 @@ def remove_node(ctx: ContextDep, caller: AdminDep, name: Name, *, lost: bool = F
     """Remove a node that has no instances.
 
     `lost` confirms that the node is dead and its guests are off: its operations end and its instances become `lost`.
-    An evacuation of the removed node can still bring them back.
+    An evacuation of the removed node can still bring them back. `lost` is refused while its fence device reads on.
     """
     if lost:
+        vouching.require_not_on(ctx, nodes.get(ctx.database, name).name, caller.by)
         lost_node.give_up(ctx, name, caller)
     else:
         removed_node.remove(ctx, name, caller)
@@ -415,4 +420,7 @@ def evacuate_node(ctx: ContextDep, caller: AdminDep, name: Name, body: EvacuateB
     task = evacuate.preview(
         ctx, name, rebuild=body.rebuild, restore=body.restore, roll_back=body.roll_back, snapshots=body.snapshots
     )
-    return start_answer(task if body.dry_run else evacuate.start(ctx, task, caller, body.deadline_seconds), response)
+    if body.dry_run:
+        return start_answer(task, response)
+    vouching.require_not_on(ctx, name, caller.by)
+    return start_answer(evacuate.start(ctx, task, caller, body.deadline_seconds), response)

@@ -115,7 +115,9 @@ class DrainOptions:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EvacuateOptions:
-    fenced: Annotated[bool, Option("--fenced", help="Confirm that the node is powered off")] = False
+    fenced: Annotated[
+        bool, Option("--fenced", help="Confirm that the node is powered off; fleet asks its fence device too")
+    ] = False
     restore: Annotated[bool, Option("--restore", help="Give local disks the newest snapshot in their history")] = False
     snapshot: Annotated[
         list[str] | None,
@@ -487,7 +489,7 @@ def fence(
         if count:
             confirm_loss(f"node {name} is not missing, and its instances ({count}) stop at once", "Cut its power?")
     fencing = _request_fencing(cli, name, check=check)
-    if fencing["state"] == "interrupted":
+    if fencing["state"] == "interrupted" and not _has_returned(cli, name, fencing):
         # A leader that cuts the power of its own host cannot store the result. A second `off` does no harm.
         note(f"the fencing was interrupted, as it is when {name} runs the leading reconciler; repeating it once")
         fencing = _request_fencing(cli, name, check=check)
@@ -508,6 +510,11 @@ def fence(
         cli.output.text(f"Otherwise, once the node is missing: fleet node evacuate {name} --fenced")
     if fencing["state"] != "done":
         raise Exit(REFUSED)
+
+
+def _has_returned(cli: CliContext, name: str, fencing: Any) -> bool:
+    """A second request would count as one for a live node, about which nobody was asked."""
+    return bool(fencing["node_was_missing"]) and cli.api.get(_path(name))["state"] != "missing"
 
 
 def _request_fencing(cli: CliContext, name: str, *, check: bool) -> Any:
@@ -541,7 +548,9 @@ def blocks(cli: CliContext, order: SortOptions) -> None:
 def unblock(
     cli: CliContext,
     name: Annotated[str, Argument(help="A name from `fleet node blocks`")],
-    fenced: Annotated[bool, Option("--fenced", help="Confirm that the host is off, or has restarted")] = False,
+    fenced: Annotated[
+        bool, Option("--fenced", help="Confirm that the host is off or, without a fence device, has restarted")
+    ] = False,
 ) -> None:
     """Take a removed node off Ceph's blocklist. A registered node leaves it by itself."""
     if not fenced:

@@ -709,7 +709,7 @@ table(
     column("requested_by", String(255)),  # empty for an automatic one
     column("reason", Text),
     column("power", String(8), null=True),
-    column("outage_at", Moment, null=True, since=22),  # the last sample before an automatic one
+    column("outage_at", Moment, null=True, since=22),  # the node's last sample, if it was missing at the request
     column("power_before", String(8), null=True, since=33),
     column("task_id", Uuid, null=True),
     column("created_at", Moment),

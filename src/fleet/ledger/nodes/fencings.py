@@ -63,7 +63,7 @@ FAILED = Sql("""
 """)
 
 
-def insert(conn: Connection, fencing: Fencing, outage_at: int | None = None) -> Fencing:
+def insert(conn: Connection, fencing: Fencing) -> Fencing:
     """Store a fencing. If the same one is still open, as after a lost reply, return that instead."""
     fencing = replace(fencing, by=fencing.by[: events.BY_CHARACTERS])
     stored = GET.load(Fencing, conn, id=fencing.id) or SAME.load(Fencing, conn, **asdict(fencing))
@@ -71,14 +71,14 @@ def insert(conn: Connection, fencing: Fencing, outage_at: int | None = None) -> 
         return stored[0]
     if fencing.action is FenceAction.OFF and not fencing.automatic:
         returns.end(conn, fencing.node, "an operator has fenced the node", fencing.by)
-    INSERT.run(conn, asdict(fencing), outage_at=outage_at)
-    level = "info" if fencing.action is FenceAction.CHECK else "warning"
+    INSERT.run(conn, asdict(fencing))
+    level = "info" if fencing.action in {FenceAction.CHECK, FenceAction.READ} else "warning"
     events.record(conn, "node", fencing.node, "fencing requested", _payload(fencing), level, by=fencing.by)
     return GET.load(Fencing, conn, id=fencing.id)[0]
 
 
-def insert_ended(conn: Connection, ended: Fencing, outage_at: int) -> None:
-    insert(conn, replace(ended, state=FencingState.RUNNING), outage_at)
+def insert_ended(conn: Connection, ended: Fencing) -> None:
+    insert(conn, replace(ended, state=FencingState.RUNNING))
     finish(conn, ended)
 
 

@@ -28,7 +28,7 @@ _ATTEMPTS = """
         AND f.created_at > {now} - 3600 * 1000000 AND COALESCE(f.power_before, '') <> 'off'
         AND (f.state = 'done' OR NOT EXISTS (SELECT 1 FROM fencings earlier
             WHERE earlier.node = f.node AND earlier.outage_at = f.outage_at AND earlier.state = 'failed'
-                AND earlier.created_at <= {now} - 3600 * 1000000))
+                AND earlier.requested_by = '' AND earlier.created_at <= {now} - 3600 * 1000000))
 """
 # The host of such an evacuation may be on, and keeps its guests outside Ceph. A replica can wait in it for ever.
 _HAS_ONLY_BLOCKED = """(t.state IN ('done', 'failed') OR (t.state = 'running' AND t.created_at < {now} - 600 * 1000000))
@@ -56,9 +56,13 @@ CLUSTER = Sql(f"""
     SELECT (SELECT COUNT(*) FROM nodes WHERE state <> 'deleted') AS nodes,
         (SELECT COUNT(*) FROM (SELECT DISTINCT f.node, {_OUTAGE} AS outage {_ATTEMPTS}) fenced) AS attempts,
         (SELECT MIN(node) FROM fencings
-            WHERE state IN ('requested', 'running') AND action <> 'check' AND id <> :own) AS being_fenced
+            WHERE state IN ('requested', 'running') AND action IN ('off', 'block') AND id <> :own) AS being_fenced
 """)
 MISSING_AMONG = Sql("SELECT name FROM nodes WHERE name IN :names AND state = 'missing'")
+OUTAGE_AT = Sql("""
+    SELECT c.sample_at FROM nodes n JOIN scheduler_node_capacity c ON c.node_id = n.id
+    WHERE n.name = :name AND n.state = 'missing'
+""")
 EVACUATING = Sql("SELECT node FROM tasks WHERE state = 'running' AND kind = 'evacuate' ORDER BY node")
 KEEP_REFUSALS = Sql("UPDATE nodes SET fence_refusals = :refusals WHERE id = :node_id")
 SET_CURRENT_REFUSAL = Sql("""
@@ -114,6 +118,11 @@ def _outage(row: Record, results: list[Fencing]) -> Outage:
 
 def missing_among(db: Database, names: Collection[str]) -> set[str]:
     return set(MISSING_AMONG.scalars(db, names=names))
+
+
+def began_at(db: Database, name: str) -> int | None:
+    """Return the time of the node's last sample. None: the node is not missing."""
+    return next(iter(OUTAGE_AT.scalars(db, name=name)), None)
 
 
 def record_sign_of_life(db: Database, name: str) -> None:

@@ -21,6 +21,7 @@ NODES = Sql(f"""
     FROM nodes n LEFT JOIN node_metrics m ON m.node_id = n.id WHERE n.state <> 'deleted'
 """)
 NAMES = Sql("SELECT name FROM nodes WHERE state <> 'deleted'")
+COUNT = Sql("SELECT COUNT(*) FROM (SELECT 1 AS one FROM nodes WHERE state <> 'deleted' LIMIT :most) counted")
 STOPPED = Sql("SELECT uuid FROM instances WHERE state IN ('stopped', 'deleting')")
 NOT_RUNNING = Sql("""
     SELECT uuid FROM instances WHERE state IN ('pending', 'creating', 'stopped', 'error', 'lost', 'deleting')
@@ -94,6 +95,10 @@ def nodes(db: Database) -> list[Node]:
 
 def node_names(db: Database) -> list[str]:
     return sorted(NAMES.scalars(db))
+
+
+def has_more_nodes_than(db: Database, count: int) -> bool:
+    return int(COUNT.scalar(db, most=count + 1)) > count
 
 
 def stopped_instances(db: Database) -> set[str]:

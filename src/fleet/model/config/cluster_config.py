@@ -18,9 +18,10 @@ from fleet.model.config.config_value import (
     keys_of,
 )
 from fleet.model.config.machine_config import MACHINE_KEYS, ReservationKeys
+from fleet.model.config.recovery_defaults import RecoveryBasis
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.domains import machine_types
-from fleet.model.fencing.recovery_pace import NORMAL, PACES, Pace
+from fleet.model.fencing.recovery_pace import FAST_NODES_MAX, NORMAL, PACES, Pace
 from fleet.model.nodes.node import COUNTED_SAMPLE_AGE_SECONDS
 from fleet.model.operations.migration import BANDWIDTH_MB_MAX, THROTTLE_SECONDS_DEFAULT
 from fleet.model.spelling import suggestion
@@ -57,6 +58,7 @@ _POOL = matching(storage_pools.NAME_PATTERN, f"the name of a storage pool: {stor
 _RESTART = matching(  # YAML reads a bare `no` as false
     "(?i)no|false|on-failure", "no or on-failure", lambda text: text.lower().replace("false", "no")
 )
+_ON_WITH_DEVICE = "the default is `true` if FENCE_FILE names a fence device"
 _DAYS = whole(1, 36_500)
 # Plugins add strategies, so only the syntax is checked here. The service that stores the value looks the name up.
 _STRATEGY = matching(STRATEGY_PATTERN, f"the name of a strategy: {STRATEGY_SYNTAX}")
@@ -132,13 +134,21 @@ class ClusterConfig(ReservationKeys):
         "QEMU's machine type of new guests; `common`: the newest that all nodes have",
     )
     node_failures_cordon: int = key("0", whole(0, 1000), "failed create attempts in a row that cordon a node; 0: never")
-    auto_evacuate: bool = key("false", FLAG, "fence a missing node with its agent in FENCE_FILE, then evacuate it")
-    auto_return: bool = key("false", FLAG, "with AUTO_EVACUATE: switch a fenced node on, and uncordon it when healthy")
-    auto_leave_broken_host: bool = key("false", FLAG, "move guests off a node that has lost their storage or network")
+    auto_evacuate: bool = key("false", FLAG, f"fence a missing node, then evacuate it; {_ON_WITH_DEVICE}")
+    auto_return: bool = key(
+        "false", FLAG, f"with AUTO_EVACUATE: switch a fenced node on, and uncordon it when healthy; {_ON_WITH_DEVICE}"
+    )
+    auto_leave_broken_host: bool = key(
+        "false", FLAG, f"move guests off a node that has lost their storage or network; {_ON_WITH_DEVICE}"
+    )
+    fence_control_hosts: bool = key(
+        "true", FLAG, "AUTO_EVACUATE also fences a host of the control plane, if that goes on without the host"
+    )
     recovery_pace: str = key(
         "normal",
         one_of(*PACES),
-        "`fast` shortens each step from a node's silence to its fencing; nodes report more often",
+        "`fast` shortens each step from a node's silence to its fencing, and nodes report more often; "
+        f"the default is `fast` in a fleet of up to {FAST_NODES_MAX} nodes",
     )
     fence_after_seconds: int = key(
         str(NORMAL.fence_after_seconds),
@@ -270,11 +280,12 @@ def cluster_key(name: str) -> ConfigKey:
     raise ConfigError([ConfigProblem(name, reason)])
 
 
-def default_of(name: str, stored: Mapping[str, str]) -> str:
+def default_of(name: str, stored: Mapping[str, str], basis: RecoveryBasis) -> str:
     """Return the value that a key has while it is not set, beside these stored values."""
     if name == "FENCE_AFTER_SECONDS":
-        return str(PACES.get(stored.get("RECOVERY_PACE", ""), NORMAL).fence_after_seconds)
-    return CLUSTER_KEYS[name].default
+        pace = stored.get("RECOVERY_PACE", basis.defaults["RECOVERY_PACE"])
+        return str(PACES.get(pace, NORMAL).fence_after_seconds)
+    return basis.defaults.get(name, CLUSTER_KEYS[name].default)
 
 
 def parse_cluster_value(name: str, text: str) -> Any:

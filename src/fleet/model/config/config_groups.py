@@ -24,6 +24,7 @@ CLUSTER_GROUPS: Final = (
             "NODE_METRICS_MAX_AGE_SECONDS",
             "FENCE_AFTER_SECONDS",
             "FENCE_MAX_PER_HOUR",
+            "FENCE_CONTROL_HOSTS",
             "NODE_FAILURES_CORDON",
         ),
     ),

@@ -197,14 +197,24 @@ class NodeFindings:
     hangs: bool = False
 
 
+def why_manual(device: FenceDevice, config: ClusterConfig) -> str | None:
+    """Return why only an operator may switch the node."""
+    if device.manual:
+        return "FENCE_FILE marks the node as manual"
+    if device.runs and not config.fence_control_hosts:
+        return "the node runs a part of the control plane, and FENCE_CONTROL_HOSTS is off"
+    return None
+
+
 def lasting_refusal(
-    device: FenceDevice | None, scheduling: Scheduling, *, is_proven_off: bool = False
+    device: FenceDevice | None, scheduling: Scheduling, config: ClusterConfig, *, is_proven_off: bool = False
 ) -> FenceRefusal | None:
     """Return the first objection that is known before an outage, apart from the guests."""
     if device is None:
         return FenceRefusal(FenceReason.NOT_IN_FILE, "FENCE_FILE does not name the node")
-    if device.manual and not is_proven_off:
-        return FenceRefusal(FenceReason.MANUAL, "FENCE_FILE marks the node as manual")
+    why = why_manual(device, config)
+    if why and not is_proven_off:
+        return FenceRefusal(FenceReason.MANUAL, why)
     if scheduling is Scheduling.CORDONED:
         return FenceRefusal(FenceReason.CORDONED, "the node is cordoned")
     if scheduling is Scheduling.DRAINING:
@@ -250,7 +260,7 @@ def refusal(
     If the node `is_off` already, a fencing harms no guest.
     """
     may_run = not findings.stays_off
-    lasting = lasting_refusal(device, outage.scheduling, is_proven_off=outage.is_proven_off)
+    lasting = lasting_refusal(device, outage.scheduling, config, is_proven_off=outage.is_proven_off)
     if lasting:
         return lasting
     failures = outage.failures

@@ -27,6 +27,7 @@ class FenceAction(StrEnum):
     OFF = "off"
     CHECK = "check"
     BLOCK = "block"
+    READ = "read"  # a quick reading, because an operator says that the node is off; done also if no device answers
 
 
 class FencingState(StrEnum):
@@ -53,6 +54,7 @@ class Fencing:
     reason: str = ""  # never has text from the agent
     power: Power | None = None  # what the agent read last
     power_before: Power | None = None  # what an automatic one read before it switched, if it read
+    outage_at: int | None = None  # the node's last sample, if the node was missing at the request
     task_id: str | None = None  # the evacuation that it started
     created_at: int | None = None
     finished_at: int | None = None
@@ -60,3 +62,7 @@ class Fencing:
     @property
     def automatic(self) -> bool:
         return not self.by
+
+    @property
+    def node_was_missing(self) -> bool:
+        return self.automatic or self.outage_at is not None

@@ -49,6 +49,7 @@ FAST: Final = Pace(
     probe_seconds=10,
     probation_seconds=300,
 )
+FAST_NODES_MAX: Final = 16  # a larger fleet has the normal pace by default, because each sample is a write
 PACES: Final = {"normal": NORMAL, "fast": FAST}
 
 

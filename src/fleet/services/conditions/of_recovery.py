@@ -34,7 +34,7 @@ _POWER_OFF: Final = (
 _WAIT: Final = "fleet goes on by itself."
 REFUSALS: Final[Mapping[str, _Words]] = {
     FenceReason.NOT_IN_FILE: _Words("it has no fence device", _BY_HAND),
-    FenceReason.MANUAL: _Words("its fence device is marked as manual", _POWER_OFF),
+    FenceReason.MANUAL: _Words("its fence device is marked as manual, or FENCE_CONTROL_HOSTS is off", _POWER_OFF),
     FenceReason.CORDONED: _Words(
         "an operator has cordoned it", "To have it recovered, run `fleet node uncordon {node}`."
     ),

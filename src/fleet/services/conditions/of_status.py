@@ -27,7 +27,7 @@ def probe(ctx: Context, devices: Mapping[str, FenceDevice]) -> Probe:
 
 
 def _find(ctx: Context, reader: StatusReader) -> Iterator[Condition]:
-    if not ctx.configuration().auto_evacuate:
+    if not ctx.configuration().auto_evacuate or ctx.database.is_sqlite:  # as in the trial, which is one machine
         return
     is_host_taken_out = bool(maintenance_nodes.listing(ctx.database, IN_WAVE))
     present = conditions.present(ctx.database) if is_host_taken_out else {}

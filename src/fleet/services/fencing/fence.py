@@ -26,7 +26,7 @@ The level `ceph` runs no agent. It goes from step 3 to step 5, and the evacuatio
 A failed attempt is repeated from step 1. Each is a stored fencing, so a new leader continues the back-off.
 With `AUTO_RETURN`, step 4 first stores what the power reads, and step 5 begins the node's return (`node_return.py`).
 
-One thread runs all agents, one at a time. So a running fencing that it finds between two of them has been abandoned.
+One thread runs all fencings, one at a time. So a running fencing that it finds between two of them has been abandoned.
 """
 
 import threading
@@ -62,16 +62,27 @@ ON_AGAIN: Final = "the node reads as on again after its fencing"
 NO_LONGER_OFF: Final = "the node no longer reads as off"
 ONLY_CEPH: Final = "the node's only fence level is `ceph`, which cuts no power; switch it off yourself"
 KEEPS_POWER: Final = "the power was not cut, because a guest outside Ceph could not restart elsewhere"
-HAS_RETURNED: Final = FenceRefusal(FenceReason.UNKNOWN, "the node is no longer missing")
+HAS_RETURNED: Final = "the node was missing at the request, and has returned since"
 _NO_READING_HELPS: Final = frozenset({FenceReason.WORKER_ANSWERS, FenceReason.QUEUE_ERROR})
 
 _log = get_logger(__name__)
 
 
+class _HasReturned(Exception):
+    pass
+
+
 def request(ctx: Context, name: str, action: FenceAction, by: str) -> Fencing:
     """Store an operator's request. Only the reconciler can read `FENCE_FILE`."""
     node = nodes.get(ctx.database, name)
-    fencing = Fencing(id=ctx.new_uuid(), node=node.name, action=action, state=FencingState.REQUESTED, by=by)
+    fencing = Fencing(
+        id=ctx.new_uuid(),
+        node=node.name,
+        action=action,
+        state=FencingState.REQUESTED,
+        by=by,
+        outage_at=outages.began_at(ctx.database, node.name),
+    )
     return ctx.database.unit(lambda conn: fencings.insert(conn, fencing))
 
 
@@ -105,6 +116,8 @@ class Fencer:
 
     def serve_requests(self, lease: LeaderLease) -> None:
         for fencing in fencings.unfinished(self.ctx.database):
+            if fencing.action is FenceAction.READ and fencing.node in self.devices:  # `vouching.py` serves it
+                continue
             if fencing.state is FencingState.RUNNING:
                 ended = replace(fencing, state=FencingState.INTERRUPTED, reason=INTERRUPTED)
             elif fencing.node not in self.devices:
@@ -121,16 +134,9 @@ class Fencer:
 
     def _switch_off_on_request(self, lease: LeaderLease, fencing: Fencing) -> Fencing:
         """A BMC gets its power back together with its host. A later attempt must not hit the guests that run again."""
-
-        def is_missing() -> bool:
-            return bool(outages.missing_among(self.ctx.database, [fencing.node]))
-
-        was_missing = is_missing()
-
-        def find_objection() -> FenceRefusal | None:
-            return HAS_RETURNED if was_missing and not is_missing() else None
-
-        return self._switch_off(lease, fencing, self.devices[fencing.node].levels * ATTEMPTS_MAX, find_objection)
+        if not fencing.node_was_missing:  # the node may have gone missing while the request waited
+            fencing = replace(fencing, outage_at=outages.began_at(self.ctx.database, fencing.node))
+        return self._switch_off(lease, fencing, self.devices[fencing.node].levels * ATTEMPTS_MAX, lambda: None)
 
     def fence_missing(self, lease: LeaderLease) -> None:
         """Run the agents of at most one node, and record why the ones before it are not fenced."""
@@ -186,10 +192,16 @@ class Fencer:
 
     def _lives_while_off(self, lease: LeaderLease, outage: Outage) -> bool:
         """Store such a contradiction as a failed check. The worker may be stopped next, while its guests run on."""
-        check = Fencing(id=self.ctx.new_uuid(), node=outage.name, action=FenceAction.CHECK, state=FencingState.RUNNING)
+        check = Fencing(
+            id=self.ctx.new_uuid(),
+            node=outage.name,
+            action=FenceAction.CHECK,
+            state=FencingState.RUNNING,
+            outage_at=outage.sample_at,
+        )
         ended = self._ended(check, Reading(Power.OFF))
         if ended.state is FencingState.FAILED:
-            leases.under_lease(self.ctx.database, lease, fencings.insert_ended, ended, outage.sample_at)
+            leases.under_lease(self.ctx.database, lease, fencings.insert_ended, ended)
         return ended.state is FencingState.FAILED
 
     def _block_suffices(self, outage: Outage) -> bool:
@@ -220,9 +232,14 @@ class Fencer:
         if is_off:
             power_before = Power.OFF
         fencing = Fencing(
-            id=ctx.new_uuid(), node=name, action=action, state=FencingState.RUNNING, power_before=power_before
+            id=ctx.new_uuid(),
+            node=name,
+            action=action,
+            state=FencingState.RUNNING,
+            power_before=power_before,
+            outage_at=outage.sample_at,
         )
-        fencing = leases.under_lease(ctx.database, lease, fencings.insert, fencing, outage.sample_at)
+        fencing = leases.under_lease(ctx.database, lease, fencings.insert, fencing)
         ctx.fault("reconciler_after_fencing_recorded")
         find_objection = partial(self._checks.objection, lease, outage, fencing.id, is_off=is_off)
         objection = find_objection(blocked_only=action is FenceAction.BLOCK)
@@ -238,7 +255,8 @@ class Fencer:
             ended = self._switch_off(lease, fencing, levels, find_objection)
             if ended.power is Power.ON:
                 self._checks.note_power(outage, Power.ON)
-            if ended.power is not Power.OFF and self.devices[name].ends_with_ceph:
+            has_failed = ended.state is FencingState.FAILED and ended.power is not Power.OFF
+            if has_failed and self.devices[name].ends_with_ceph:
                 objection = find_objection(is_off=False, blocked_only=True)
                 ended = _continued_with_ceph(ended, objection)
         if ended.state is FencingState.DONE:
@@ -274,6 +292,14 @@ class Fencer:
         """Return the ended fencing. Without the lease, the agent is killed and the fencing stays running."""
         problems: list[str] = []
         power = None  # the last answer: a silent level must not hide that an earlier one read as on
+        has_sent_off = False
+
+        def before_off() -> None:
+            nonlocal has_sent_off
+            if fencing.node_was_missing and outages.began_at(self.ctx.database, fencing.node) != fencing.outage_at:
+                raise _HasReturned
+            has_sent_off = True
+
         for level in levels:
             objection = find_objection() if problems else None  # the failed level may have taken minutes
             if objection:
@@ -281,7 +307,13 @@ class Fencer:
                 break
             if fencing.automatic and fencing.power_before is None and self.ctx.configuration().returns_nodes:
                 fencing = self._note_power_before(lease, fencing, level)
-            reading = fence_levels.switch_off(level, partial(self._require_lease, lease))
+            try:
+                reading = fence_levels.switch_off(level, partial(self._require_lease, lease), before_off)
+            except _HasReturned:
+                if not has_sent_off:
+                    return _cancelled(fencing, HAS_RETURNED)
+                problems.append(f"no further device was switched: {HAS_RETURNED}")
+                break
             if reading.problem is None:
                 return self._ended(fencing, reading)
             power = reading.power or power

@@ -1,7 +1,9 @@
 """Switches and reads the levels of a node. A host can have two power supplies, so a level needs all its devices off."""
 
+import threading
 import time
 from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from typing import Final, NamedTuple
 
 from fleet.model.fencing.fence_devices import FenceDevice, Level
@@ -26,10 +28,14 @@ class SwitchedOn(NamedTuple):
     problem: str | None
 
 
-def switch_off(level: Level, watch: Callable[[], None]) -> Reading:
-    """All devices are read after the last has been switched, so that they are off at the same time."""
+def switch_off(level: Level, watch: Callable[[], None], before_off: Callable[[], None] = lambda: None) -> Reading:
+    """All devices are read after the last has been switched, so that they are off at the same time.
+
+    An exception from `before_off` spares that device and the later ones.
+    """
     problems = []
     for device in level:
+        before_off()
         try:
             fence_agent.power_off(device, watch)
         except AgentBroken as error:
@@ -115,6 +121,30 @@ def probe(levels: Sequence[Level], watch: Callable[[], None]) -> tuple[Power | N
         if power is not None:
             return power, level
     return None, ()
+
+
+def probe_within(levels: Sequence[Level], watch: Callable[[], None], seconds: float) -> Power | None:
+    """Like `probe`, but the levels are read at the same time, so that a silent one takes no time from the next."""
+    has_answer = threading.Event()
+
+    def watch_until_answer() -> None:
+        if has_answer.is_set():
+            raise AgentFailed("an earlier level has answered")
+        watch()
+
+    def read_level(level: Level) -> Power | None:
+        readings = []
+        for device in level:
+            try:
+                readings.append(Reading(fence_agent.read_power(device, watch_until_answer, seconds / len(level))))
+            except AgentFailed:
+                readings.append(Reading(None))
+        return power_of(readings)
+
+    with ThreadPoolExecutor(max(1, len(levels))) as threads:
+        power = next(filter(None, threads.map(read_level, levels)), None)
+        has_answer.set()
+    return power
 
 
 def read_quickly(level: Level, watch: Callable[[], None]) -> Power | None:

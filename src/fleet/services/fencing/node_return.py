@@ -22,6 +22,7 @@ from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.control_plane.leases import LeaderLease
 from fleet.ledger.records.task_state import tasks
 from fleet.model.fencing.blocks import BlockState
+from fleet.model.fencing.fence_conditions import why_manual
 from fleet.model.fencing.fence_devices import FenceDevice
 from fleet.model.fencing.node_return import NodeReturn, ReturnState
 from fleet.model.nodes.node import NodeState
@@ -95,7 +96,7 @@ class Returner:
         if returning.node_state is not NodeState.MISSING:
             self._change(lease, returning, ReturnState.AWAITED)
             return
-        if device is None or device.manual:
+        if device is None or why_manual(device, self.ctx.configuration()):
             self._change(lease, returning, ReturnState.AWAITED, "FENCE_FILE no longer lets fleet switch the node")
             return
         if not self._is_evacuated(name) or fencings.unfinished(self.ctx.database):  # a request comes first

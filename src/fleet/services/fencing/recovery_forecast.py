@@ -72,7 +72,9 @@ class Forecaster:
         candidates = []
         control_hosts = ControlHosts(ctx)
         for node in recovery_obstacles.nodes(ctx.database):
-            refusal = fence_conditions.lasting_refusal(self._devices.get(node.name), node.scheduling)
+            refusal = fence_conditions.lasting_refusal(
+                self._devices.get(node.name), node.scheduling, ctx.configuration()
+            )
             refusal = refusal or control_hosts.foreseen_refusal(node.name, self._devices[node.name].runs)
             if refusal:
                 found[node.name] = refusal

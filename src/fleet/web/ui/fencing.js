@@ -7,7 +7,7 @@ import { live } from "../lib/live.js";
 import { workBadge } from "./operation.js";
 import { link, notice, table, when } from "./widgets.js";
 
-const ACTIONS = { off: "Power off", check: "Test", block: "Block in Ceph" };
+const ACTIONS = { off: "Power off", check: "Test", block: "Block in Ceph", read: "Read the power" };
 
 export const fencingTable = (fencings) =>
   table(fencings, (fencing) => fencing.id, {

@@ -91,11 +91,21 @@ def test_fence_waits_for_the_result(fleet: Fleet) -> None:
 
 
 def test_interrupted_fencing_is_repeated_once(fleet: Fleet) -> None:
-    requested = {"id": "f", "state": "requested"}
+    requested = {"id": "f", "state": "requested", "node_was_missing": False}
     interrupted = requested | {"state": "interrupted", "reason": "the reconciler stopped"}
 
     assert "n1 is off" in fleet("node fence n1", requested, interrupted, requested, requested | DONE)
     assert "fencing of n1 interrupted" in fleet("node fence n1", requested, interrupted, requested, interrupted)
+
+
+def test_interrupted_fencing_is_not_repeated_on_a_node_that_has_returned(fleet: Fleet) -> None:
+    requested = {"id": "f", "state": "requested", "node_was_missing": True}
+    interrupted = requested | {"state": "interrupted", "reason": "the reconciler stopped"}
+
+    assert "repeating" not in fleet("node fence n1", requested, interrupted, {"state": "active"})
+    assert "n1 is off" in fleet(
+        "node fence n1", requested, interrupted, {"state": "missing"}, requested, requested | DONE
+    )
 
 
 @pytest.mark.parametrize("instances", [[], [GUEST]])

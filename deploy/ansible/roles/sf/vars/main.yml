@@ -186,7 +186,6 @@ sf_switches:
   - {key: ROLLBACK_CONFIRMED, kind: flag}
   - {key: API_TLS, kind: flag}
   - {key: API_ROUTER_ID, kind: whole, minimum: 1, maximum: 255}
-  - {key: FENCE_CONTROL_HOSTS, kind: flag}
   - {key: MANAGE_HYPERVISOR, kind: flag}
   - {key: API_DATABASE_URL, kind: text, secret: true, like: DATABASE_URL}
   - {key: RECONCILER_DATABASE_URL, kind: text, secret: true, like: DATABASE_URL}

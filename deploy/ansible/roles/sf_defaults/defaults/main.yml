@@ -85,8 +85,6 @@ sf_ceph_blocklist_key_file: "{{ '/etc/sf/ceph-blocklist.key' if sf_blocks_in_cep
 
 # The host's fence agent and its options, see docs/operator/recover-node.md; written to /etc/sf/fence.json.
 sf_fence: {}
-# Whether a node that also runs the control plane, MariaDB or Redis may be fenced automatically.
-sf_fence_control_hosts: false
 sf_fence_file: "{{ '/etc/sf/fence.json' if 'control' in group_names and sf_has_fencing else '' }}"
 # What the agents need on the control hosts.
 sf_fence_packages: [fence-agents, ipmitool, snmp]

@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import yaml
-from ansible.module_utils.parsing.convert_bool import boolean
 from ansible.template import accept_lazy_markers
 from ansible.utils.display import Display
 from jinja2 import pass_context
@@ -68,6 +67,7 @@ PINNED_PACKAGE = re.compile(r"[A-Za-z0-9][\w.-]*(\[[\w,.-]+\])?==[0-9][\w.!+-]*"
 SANDBOXED = re.compile(r"/(boot|dev|efi|etc|home|opt/sf|root|run/user|tmp|usr|var/tmp)(?=/|$)")
 WHOLE_RUN = ("sf_nodes_serial", "sf_drain")
 REMOVED_VARIABLES = {
+    "sf_fence_control_hosts": "the cluster setting FENCE_CONTROL_HOSTS replaces it",
     "sf_node_tokens": "every node has a token",
     "sf_check_rollback": "a rollback restores the upgrade's backup",
 }
@@ -224,9 +224,8 @@ def fence_document(
             continue
         runs = {group: addresses[name] for group in SERVERS if name in groups.get(group, [])}
         if isinstance(entry, Mapping) and (runs or name in groups.get("database_nodes", [])):
-            has_opted_in = boolean(host.get("sf_fence_control_hosts", False), strict=False)
             stated = entry.get("runs", {})
-            if not has_opted_in or (name in unknown_hosts and not stated):
+            if name in unknown_hosts and not stated:
                 entry = {**entry, "manual": True}
             elif isinstance(stated, Mapping):
                 entry = {**entry, "runs": {**runs, **stated}}

@@ -63,7 +63,9 @@
 
 - name: Give AUTO_EVACUATE its value again
   ansible.builtin.command:
-    argv: "{{ sf_fleet + ['ctl', 'set-config'] + (sf_rebuild_saved.content | b64decode | trim).split('=') }}"
+    argv: "{{ sf_fleet + ['ctl'] + (['set-config'] + sf_saved if sf_saved[1] else ['unset-config', sf_saved[0]]) }}"
+  vars:
+    sf_saved: "{{ (sf_rebuild_saved.content | b64decode | trim).split('=') }}"
   changed_when: true
 
 # The first host comes last, because its folder lets the playbook run again.

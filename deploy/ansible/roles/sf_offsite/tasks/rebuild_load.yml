@@ -49,11 +49,13 @@
 
     - name: Mark the set as loaded
       ansible.builtin.copy:
-        content: "AUTO_EVACUATE={{ (sf_rebuild_setting.stdout | from_json).value }}\n"
+        content: "AUTO_EVACUATE={{ sf_rebuild_entry.value if sf_rebuild_entry.is_set else '' }}\n"
         dest: "{{ sf_rebuild_loaded_file }}"
         owner: root
         group: root
         mode: "0644"
+      vars:
+        sf_rebuild_entry: "{{ sf_rebuild_setting.stdout | from_json }}"
   always:
     - name: Remove the ledger's archive
       ansible.builtin.file:

@@ -10,7 +10,7 @@ sf_offsite_own_variables:
 sf_offsite_variables: "{{ sf_offsite_environment | combine(sf_offsite_own_variables) }}"
 
 # While a control host has this folder, it makes no set. On the first one, a file named after a set says that its ledger
-# is loaded, and has the value that AUTO_EVACUATE had there.
+# is loaded, and has the value that AUTO_EVACUATE had there, if it was set.
 sf_rebuild_folder: /etc/sf/rebuilding
 sf_rebuild_loaded_file: "{{ sf_rebuild_folder }}/{{ sf_rebuild_chosen.name }}"
 sf_rebuild_chosen: "{{ hostvars[groups.control[0]].sf_rebuild_found.stdout | from_json }}"

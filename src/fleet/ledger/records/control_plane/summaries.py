@@ -33,10 +33,12 @@ class Subject(StrEnum):
     EXPIRING = "expiring"
     VERIFICATION = "verification"
     BROKEN_CONSTRAINTS = "broken_constraints"
+    RECOVERY_BASIS = "recovery_basis"  # see `cluster_config.py`
     RECOVERY_OBSTACLES = "recovery_obstacles"
     WAITING_REPLICAS = "waiting_replicas"
     STAYING_GUESTS = "staying_guests"  # that cannot leave a broken host
     BMC_ONLY = "bmc_only"
+    POWER_DEVICES = "power_devices"  # the nodes whose power the reconciler can read
     REPORTED_EVACUATIONS = "reported_evacuations"  # whose results the operator was sent
     STAMP = "stamp"  # see `backup/loading.py`
     LOST_WRITES = "lost_writes"  # see `services/audit/lost_writes.py`

@@ -17,10 +17,10 @@ FORECAST_AGE_SECONDS_MAX: Final = 2 * recovery_forecast.PAUSE_SECONDS_MAX
 _SHOW_ALL: Final = "`fleet capacity --all` has the obstacle of each node"
 _ADD_FALLBACK: Final = "add a PDU to `fallbacks` in `sf_fence`, or `ceph` with all disks in Ceph; then run `site.yml`"
 NEXT_STEPS: Final[Mapping[str, str]] = {
-    FenceReason.DISABLED: "give each hypervisor an `sf_fence`, set AUTO_EVACUATE, and run `site.yml`",
+    FenceReason.DISABLED: "give each hypervisor an `sf_fence`, and run `site.yml`; if AUTO_EVACUATE is set, unset it",
     FenceReason.UNKNOWN: "wait a minute; if this stays, read `journalctl -u sf-reconciler` on the control hosts",
     FenceReason.NOT_IN_FILE: "give {node} an `sf_fence`, and run `site.yml`",
-    FenceReason.MANUAL: "remove `manual` from `sf_fence`, or set `sf_fence_control_hosts: true`; then run `site.yml`",
+    FenceReason.MANUAL: "remove `manual` from `sf_fence`, and run `site.yml`; if FENCE_CONTROL_HOSTS is set, unset it",
     FenceReason.CORDONED: "run `fleet node uncordon {node}`, or drain it",
     FenceReason.DRAINING: "wait for the drain, or run `fleet node undrain {node}`",
     FenceReason.OWN_HOST: "start sf-reconciler on another control host",
