@@ -31,8 +31,8 @@ def create(name, cpus=1, **options):
     return client.create_instance(name, cpus, 128, [], [{"size": 1}], None, None, namespace="lib", **options)
 
 client.create_namespace("lib")
-create("db", force_placement="sim-3")
-client.set_instance_metadata_item("db", "tags", ["lib-db"])
+db = create("db", force_placement="sim-3")
+client.set_instance_metadata_item(db["uuid"], "tags", ["lib-db"])
 near = create("near", metadata={"affinity": {"require_with_tag": ["lib-db"]}})
 try:
     create("huge", cpus=999)

@@ -21,7 +21,7 @@ from tests.support.rigs.chains import (
     stopped_guest,
     verify,
 )
-from tests.support.rigs.disk_snapshots import change, listed, set_limit, store_of, taken
+from tests.support.rigs.disk_snapshots import change, listed, set_limit, store_of, take_only_full_copies, taken
 from tests.support.rigs.sites import Outage
 
 pytestmark = pytest.mark.system
@@ -140,7 +140,7 @@ def test_chain_outlasts_a_copy_that_was_not_read_back(site: Outage) -> None:
     increment = guest.next_night()
     guest.fill()
     with pytest.MonkeyPatch.context() as without_parent:
-        without_parent.setattr("fleet.services.disk_snapshots.chains._earlier_copies", lambda *_: iter(()))
+        take_only_full_copies(without_parent)
         full = guest.next_night()
     execute(site.db, f"UPDATE disk_snapshots SET links = NULL WHERE uuid = '{full.uuid}'")  # as from a worker of 0.4.0
     execute(site.db, "UPDATE snapshot_schedules SET keep = 1")

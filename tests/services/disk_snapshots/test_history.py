@@ -76,7 +76,8 @@ def test_evacuation_keeps_a_rollback(site: Outage, web: str) -> None:
 def test_failure_names_the_older_snapshot_that_was_not_rejected(site: Outage, web: str) -> None:
     restore(site, web, "old")
     damaged = taken(site, web, "damaged")
-    (store_of(site).folder / damaged.uuid / "disk.qcow2").write_bytes(bytes(damaged.size_bytes))
+    increment = store_of(site).path_of(damaged, "disk")
+    increment.write_bytes(bytes(increment.stat().st_size))
 
     assert "`fleet node evacuate n1 --snapshot i0=old --fenced --wait`" in site.run(site.evacuate(restore=True)).reason
 

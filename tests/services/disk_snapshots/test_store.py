@@ -59,7 +59,7 @@ def test_empty_database_gets_its_snapshots_and_their_kernel_back(site: Outage) -
     (uuid,) = site.fill(1, image="tiny")
     good = taken(site, uuid, "good")
     cut = taken(site, uuid, "cut")
-    (store_of(site).folder / cut.uuid / "disk.qcow2").write_bytes(b"QFI")
+    store_of(site).path_of(cut, "disk").write_bytes(b"QFI")
     for table in ("disk_snapshots", "images", "snapshot_hosts"):
         execute(site.db, f"DELETE FROM {table}")
 
@@ -89,7 +89,7 @@ def test_old_dump_loses_no_snapshot(site: Outage) -> None:
 
     discard_open_work(site.db, "test")
     catalogue.tidy(site.context)
-    assert rebuilt(site) == {gone.uuid: "forgotten", unfinished.uuid: "restored", later.uuid: "restored"}
+    assert rebuilt(site) == {gone.uuid: "hidden", unfinished.uuid: "restored", later.uuid: "restored"}
     assert {one.name: one.uuid for one in listed(site)} == {
         "kept": kept.uuid,
         "unfinished": unfinished.uuid,

@@ -248,4 +248,4 @@ def test_tenant_has_few_requests_and_only_for_its_own_snapshots(site: Outage, gu
 
     assert [answer.status_code for answer in answers] == [202, 202, 202, 409]
     assert (answers[0].json()["verifying"], answers[3].json()["state"]) == (True, "verify_limit")
-    assert client_for(site.context).post("/snapshots/c/verify").status_code == 202
+    assert client_for(site.context).post("/snapshots/c/verify?namespace=ci").status_code == 202

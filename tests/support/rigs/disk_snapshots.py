@@ -3,6 +3,8 @@
 from dataclasses import replace
 from typing import Any
 
+import pytest
+
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.model.lifecycle import OperationKind
@@ -58,3 +60,8 @@ def set_limit(site: Outage, gb: str) -> None:
     """The snapshot of a simulated disk has 0.25 MiB, so 0.001 GiB are enough for four."""
     cluster_config.store(site.db, "SNAPSHOT_GB_MAX", gb)
     site.context.configuration.forget()
+
+
+def take_only_full_copies(monkeypatch: pytest.MonkeyPatch) -> None:
+    """No snapshot of this process finds a parent, so none needs the files of another."""
+    monkeypatch.setattr("fleet.services.disk_snapshots.chains._earlier_copies", lambda *_: iter(()))

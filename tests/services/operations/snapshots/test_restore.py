@@ -150,7 +150,8 @@ def test_operator_chooses_another_snapshot_after_a_damaged_one(site: Outage) -> 
     older = taken(site, uuid, "older")
     damaged = taken(site, uuid)
     taken(site, other)
-    (store_of(site).folder / damaged.uuid / "disk.qcow2").write_bytes(bytes(damaged.size_bytes))
+    increment = store_of(site).path_of(damaged, "disk")
+    increment.write_bytes(bytes(increment.stat().st_size))
     assert "--snapshot i0=older" in site.run(site.evacuate(snapshots={uuid: damaged.uuid}), rounds=20).reason
 
     task = site.run(site.evacuate(snapshots={site.instance(uuid).name: "older"}), rounds=20)

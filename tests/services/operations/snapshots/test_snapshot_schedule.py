@@ -1,4 +1,4 @@
-"""Scheduled snapshots and their rotation."""
+"""Scheduled snapshots and their rotation. `disk_snapshots/test_chains.py` has the rotation of increments."""
 
 import pytest
 
@@ -20,7 +20,15 @@ from tests.support.api.views import scraped
 from tests.support.databases import time_travel
 from tests.support.ledger.fleet_setup import execute, rows
 from tests.support.rigs import sites
-from tests.support.rigs.disk_snapshots import listed, set_limit, start_scheduled, stop, store_of, taken
+from tests.support.rigs.disk_snapshots import (
+    listed,
+    set_limit,
+    start_scheduled,
+    stop,
+    store_of,
+    take_only_full_copies,
+    taken,
+)
 from tests.support.rigs.operation_steps import halt
 from tests.support.rigs.sites import Outage
 
@@ -29,6 +37,11 @@ pytestmark = pytest.mark.system
 site = sites.site_on_emptied_ledger
 DAY = 86_400
 REFUSES = {"failures": {"copy_out": {"probability": 1.0, "fault": "refused", "transient": False}}}
+
+
+@pytest.fixture(autouse=True)
+def full_copies(monkeypatch: pytest.MonkeyPatch) -> None:
+    take_only_full_copies(monkeypatch)
 
 
 def next_day(site: Outage) -> list[str]:
