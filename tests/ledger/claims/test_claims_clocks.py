@@ -385,7 +385,8 @@ def found_in(files: Iterator[Path], wanted: re.Pattern[str]) -> set[str]:
 def test_only_clock_sql_uses_calendar_or_time_zone() -> None:
     against_host_zone = {"seed_dates.py", "time_zones.py"}  # they name it only to keep it out
     of_guests = {"guest_import", "guest_devices.py"}  # `localtime` is a setting of a guest's clock there
-    left_out = against_host_zone | of_guests
+    of_window = {"r0041_nightly_snapshots.py"}  # it stores the zone's name with the first policy
+    left_out = against_host_zone | of_guests | of_window
     sources = [path for path in SOURCES.rglob("*.py") if left_out.isdisjoint(path.parts)]
     found = found_in(sources, ZONED)
 

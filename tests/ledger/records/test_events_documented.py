@@ -628,9 +628,10 @@ def backed_up(db: Database, folder: Path) -> None:
     wanted = imports.NewImport(
         name="in", namespace=source.namespace, cpus=1, memory_mb=64, arch="amd64", firmware=source.firmware
     )
-    begun = imports.begin(ctx, wanted, source.disks, source.disk_contents)
-    with store.open(source, "disk") as file:
-        store.upload_path(begun.uuid, "disk", source.sha256).write_bytes(file.read())
+    full = catalogue.find(db, "deleted", None)
+    begun = imports.begin(ctx, wanted, full.disks, full.disk_contents)
+    with store.open(full, "disk") as file:
+        store.upload_path(begun.uuid, "disk", full.sha256).write_bytes(file.read())
     catalogue.delete(ctx, imports.complete(ctx, begun, by="system/admin"), by="system/admin")
 
     cluster_config.store(db, "SNAPSHOT_GB_MAX", "0")
