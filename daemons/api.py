@@ -10,6 +10,7 @@ import os
 import ssl
 import sys
 import tempfile
+import threading
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -58,18 +59,28 @@ def serve(settings: Settings, daemon: DaemonContext) -> int:
             folder = tempfile.TemporaryDirectory(prefix="fleet-api-", ignore_cleanup_errors=True)
             os.environ["PROMETHEUS_MULTIPROC_DIR"] = stack.enter_context(folder)
         gc.disable()  # imports leave little garbage; _serve_workers turns collection on again
-        from fleet.services.access.admin_key import ensure_admin_key
         from fleet.services.access.authentication import token_secret
 
         with closing(Database(settings.database_url)) as database:  # no connection may cross the fork
             if not _wait_for_database(settings, daemon, database):
                 return DONE
             with ThreadPoolExecutor(1) as pool:  # hashing the key frees the interpreter for the imports
-                admin_key = pool.submit(ensure_admin_key, database, Path(settings.admin_key_file), settings.node_name)
+                admin_key = pool.submit(_prepare_keys, settings, database)
                 _import_application()
                 admin_key.result()
             secret = token_secret(database, settings.auth_secret)
         return _serve_workers(settings, daemon, secret)
+
+
+def _prepare_keys(settings: Settings, database: Database) -> None:
+    from fleet.services.access.admin_key import ensure_admin_key
+    from fleet.services.access.revocation_keeper import RevocationKeeper
+
+    key_file = Path(settings.admin_key_file)
+    keeper = RevocationKeeper(database, key_file)
+    keeper.merge()  # a restored ledger may have forgotten that this host's key was deleted
+    ensure_admin_key(database, key_file, settings.node_name)
+    keeper.merge()  # a new ledger gets its id with that key
 
 
 def _wait_for_database(settings: Settings, daemon: DaemonContext, database: Database) -> bool:
@@ -110,6 +121,7 @@ def _serve_workers(settings: Settings, daemon: DaemonContext, secret: str) -> in
     from fleet.api.lane_threads import THREADS
     from fleet.api.server import ApiServer, listen
     from fleet.services.access.authentication import Authenticator, DatabaseClock
+    from fleet.services.access.revocation_keeper import RevocationKeeper
 
     gc.freeze()  # full collections need not scan the modules and routes again
     gc.enable()
@@ -144,13 +156,18 @@ def _serve_workers(settings: Settings, daemon: DaemonContext, secret: str) -> in
         node_db.fault = db.fault
         db.pin_format()
         node_db.pin_format()
-        authenticator = Authenticator(db, secret=secret, clock=DatabaseClock(db), failures=failures)
+        keeper = RevocationKeeper(db, Path(settings.admin_key_file))
+        authenticator = Authenticator(
+            db, secret=secret, clock=DatabaseClock(db), failures=failures, after_revocation=keeper.after_revocation
+        )
         app = create_app(context, authenticator, node_db, daemon.prepared)
         context.views.start()
+        threading.Thread(target=keeper.run, name="revocation-keeper", daemon=True).start()
         try:
             # `stop` holds a SIGTERM that arrived before uvicorn installed its handlers.
             ApiServer(app, lambda: heartbeat() and not daemon.stop.is_set(), daemon.prepared).run([listener])
         finally:
+            keeper.stop.set()
             context.views.stop()
             context.flush_wake_ups(FLUSH_SECONDS)
             db.close()

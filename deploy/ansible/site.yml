@@ -14,6 +14,9 @@
 - name: Install fleet
   ansible.builtin.import_playbook: _release.yml
 
+- name: Close Galera to former members
+  ansible.builtin.import_playbook: _close_galera.yml
+
 - name: Check migration between the hypervisors
   ansible.builtin.import_playbook: _pairs.yml
 

@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 
 from pydantic import Field
 
-from fleet.api.schemas import ResponseModel
+from fleet.api.schemas import NullIfEmpty, ResponseModel
 from fleet.model.capacity.resources import CELL_MEMORY, CORES, LOCKED_MEMORY
 from fleet.model.capacity.supply import Supply
 from fleet.model.hardware.hardware import Assignment, DeviceGroup, core_of, is_device, page_size_of
@@ -50,6 +50,7 @@ class DeviceGroupAnswer(HardwarePart):
     """The devices of one IOMMU group, which go to one instance."""
 
     devices: list[DeviceAnswer]
+    kept_for: NullIfEmpty = Field(description="Only this namespace gets them until their release; `?`: none does")
 
 
 class CellAnswer(ResponseModel):

@@ -82,6 +82,10 @@ class Nodes:
         """Place instances on the node again. This cancels a drain."""
         return Node.of(self._session.request("POST", f"{_path(name)}/uncordon"))
 
+    def release_devices(self, name: str, *addresses: str) -> None:
+        """Let any namespace get PCI devices that are kept for their last one. Erase them first."""
+        self._session.request("POST", f"{_path(name)}/devices/release", {"addresses": list(addresses)})
+
     def drain(self, name: str, **options: Unpack[DrainOptions]) -> Task:
         """Begin to migrate all instances off the node, which then stays cordoned."""
         return Task.of(self._session.request("POST", f"{_path(name)}/drain", options))

@@ -500,6 +500,7 @@ class InstanceRequest(StrictModel):
             huge_pages_mb=self.huge_pages_mb,
             named=self.custom_resources,
             has_cards=self.gpus > 0 and not self.gpu_profile,
+            namespace=self.namespace or "",
         )
         return (*of_hardware, *storage_pools.needs_of(self.disks))
 

@@ -187,6 +187,14 @@ def short_of(query: PlacementQuery, frame: FleetColumns, needs: Sequence[Need]) 
     return short
 
 
+def short_until_released(query: PlacementQuery, frame: FleetColumns, needs: Sequence[Need]) -> Mask:
+    """Return the nodes on which these needs fail only because free devices are kept for other namespaces."""
+    if not any(frame.supplies.keeping(need.name).any() for need in needs):
+        return frame.mask([])
+    as_if_released = [need._replace(namespace=None) for need in needs]
+    return short_of(query, frame, needs) & ~short_of(query, frame, as_if_released)
+
+
 def figures(query: PlacementQuery, frame: FleetColumns, needs: Sequence[Need], at: int) -> list[DimensionFigure]:
     """Compare each need with one node, as the guard does in a refusal."""
     stock = of_node(frame, at)

@@ -24,6 +24,7 @@ class _Columns(NamedTuple):
     declared: Mask
     used: Ints  # of all cells
     has_parts: Mask
+    has_kept: Mask
 
 
 @dataclass(frozen=True, eq=False)
@@ -105,6 +106,10 @@ class SupplyTable:
         """Return the nodes on which the name stands for devices, not for a count."""
         return self._columns(Need(name, 0)).has_parts
 
+    def keeping(self, name: str) -> Mask:
+        """Return the nodes on which a device of this name is kept for a namespace."""
+        return self._columns(Need(name, 0)).has_kept
+
     def declaring(self, name: str) -> Mask:
         return self._columns(Need(name, 0)).declared
 
@@ -114,14 +119,30 @@ class SupplyTable:
 
     def _columns(self, need: Need) -> _Columns:
         sort = Need(
-            need.name, 0, only_units=need.only_units, unit_size=need.unit_size, may_use_reserve=need.may_use_reserve
+            need.name,
+            0,
+            only_units=need.only_units,
+            unit_size=need.unit_size,
+            may_use_reserve=need.may_use_reserve,
+            namespace=None,
         )
+        columns = self._of_sort(sort)
+        # All namespaces share the columns of a resource of which nothing is kept.
+        return self._of_sort(sort._replace(namespace=need.namespace)) if columns.has_kept.any() else columns
+
+    def _of_sort(self, sort: Need) -> _Columns:
         columns = self._cached.get(sort)
         if columns is None:
             nothing = np.zeros((1, self.size), dtype=np.int64)
             nowhere = nothing[0] > 0
             empty = _Columns(
-                total=nothing, free=nothing, counter=nothing[0], declared=nowhere, used=nothing[0], has_parts=nowhere
+                total=nothing,
+                free=nothing,
+                counter=nothing[0],
+                declared=nowhere,
+                used=nothing[0],
+                has_parts=nowhere,
+                has_kept=nowhere,
             )
             columns = self._written(sort, empty, self.by_node)
             if len(self._cached) >= RESOURCES_CACHED_MAX:
@@ -148,6 +169,7 @@ class SupplyTable:
             declared=before.declared.copy(),
             used=before.used.copy(),
             has_parts=before.has_parts.copy(),
+            has_kept=before.has_kept.copy(),
         )
         replaced = np.fromiter(nodes, dtype=np.intp)
         for column in after:
@@ -157,10 +179,11 @@ class SupplyTable:
         indexes = np.array([at for at, _ in found], dtype=np.intp)
         places = (np.array(rows, dtype=np.intp), indexes)
         np.add.at(total, places, [supply.total for _, supply in found])
-        np.add.at(free, places, [supply.total if supply.shared else supply.free for _, supply in found])
+        np.add.at(free, places, [supply.total if supply.shared else sort.as_seen(supply).free for _, supply in found])
         np.add.at(after.used, indexes, [supply.used for _, supply in found])
         after.declared[[at for at, supply in found if supply.declared_by]] = True
         after.has_parts[[at for at, supply in found if supply.part and supply.is_present]] = True
+        after.has_kept[[at for at, supply in found if supply.kept_for]] = True
         for at, supply in found:
             if supply.shared:
                 after.counter[at] = positions[supply.shared]

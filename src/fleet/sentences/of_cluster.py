@@ -92,6 +92,8 @@ SENTENCES: Final[Mapping[str, Sentence]] = {
     "database restored": with_count(
         "The database was restored from a backup[, which ended {count}]", "ended", "operation"
     ),
+    "keys suspended": with_count("A restore suspended {count|the keys} until the admin confirms", "keys", "key"),
+    "keys confirmed": with_count("The admin confirmed {count|the keys} that a restore had suspended", "keys", "key"),
     "database started without a member": (
         "The database started without one of its members, so changes of the last seconds before may be lost"
     ),

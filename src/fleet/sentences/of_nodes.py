@@ -104,6 +104,7 @@ SENTENCES: Final[Mapping[str, Sentence]] = {
     "node removed": "The node was removed",
     "node token made": either("replaced", "The node's token was replaced", "The node got a token"),
     "node token revoked": "The node's token was revoked",
+    "device released": "A device was released for all namespaces",
     "node state changed": _state_changed,
     "node scheduling changed": with_phrase("{phrase|The node's scheduling has changed}", "to", _SCHEDULING),
     "node capacity counted changed": either(

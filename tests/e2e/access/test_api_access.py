@@ -134,6 +134,7 @@ ADMIN_VERBS = (
     ("PUT", "/nodes/access/metrics"),
     ("POST", "/nodes/access/cordon"),
     ("POST", "/nodes/access/uncordon"),
+    ("POST", "/nodes/access/devices/release"),
     ("POST", "/nodes/access/drain"),
     ("POST", "/nodes/access/undrain"),
     ("POST", "/nodes/access/evacuate"),

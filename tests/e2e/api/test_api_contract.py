@@ -108,6 +108,7 @@ def test_scenario_responses_match_documented_schemas(
     step("DELETE", "/admin/config/{key}", key="SCHEDULER_TARGET_LOAD")
     step("POST", "/nodes/{name}/cordon", name=node)
     step("POST", "/nodes/{name}/uncordon", name=node)
+    step("POST", "/nodes/{name}/devices/release", {"addresses": ["0000:3b:00.0"]}, status=404, name=node)
     step("GET", "/nodes/{name}/events", name=node)
     step("DELETE", "/instances/{uuid}", status=202, uuid=made["uuid"])
     step("DELETE", "/auth/namespaces/{namespace}", status=409, namespace=ns)

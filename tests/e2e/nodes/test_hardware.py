@@ -154,6 +154,22 @@ def test_tenant_sees_its_cores_only_while_nodes_are_shown(admin: As, owner: As, 
         admin.put("/admin/config/SHOW_NODES_TO_TENANTS", {"value": "true"})
 
 
+def test_used_device_goes_to_a_tenant_only_after_its_release(
+    fleet: Fleet, served: Served, admin: As, owner: As, node: str
+) -> None:
+    publish(served, node, HardwareOffer(groups=(DISKS,)))
+    body = {"cpus": 1, "memory_mb": 256, "custom_resources": {"nvme": 1}, "external": True, "placement": {"node": node}}
+    uuid = admin.post("/instances", body).raise_for_status().json()["uuid"]
+    admin.call("DELETE", f"/instances/{uuid}").raise_for_status()
+
+    refused = owner.post("/instances", body)
+
+    assert refused.status_code == 507
+    assert "nvme, kept for system: 0000:3b:00.0 + 0000:3b:00.1" in fleet("node", "show", node).out
+    assert fleet("node", "release-device", node, "0000:3B:00.1").code == 0
+    assert owner.post("/instances", body).status_code == 201
+
+
 def test_claim_takes_quotas_on_cores_and_pages(fleet: Fleet, node: str) -> None:
     assert fleet("namespace", "create", node).code == 0
     limits = ("--cpus", "2", "--memory", "1G", "--disk", "0", "--expires-in", "1d")

@@ -23,6 +23,7 @@ from tests.hypervisor.conftest import LibvirtHost
 from tests.hypervisor.host_pair import GUEST, UUID, Node, page_of, wait_until_it_serves
 from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, open_driver, put_tiny
 from tests.servers import free_port
+from tests.support.hosts.tls_role import Controller
 
 pytestmark = pytest.mark.system
 
@@ -57,10 +58,41 @@ def make_certificates(folder: Path) -> Path:
     return folder
 
 
+def install(issued: Path, folder: Path) -> Path:
+    """Copy what the role sf_tls has issued to the names of libvirt and of QEMU."""
+    folder.mkdir(exist_ok=True)
+    for name in ("cacert.pem", "ca-cert.pem"):
+        shutil.copy(issued / "ca.pem", folder / name)
+    for role in ("", "client", "client-", "server-"):
+        for name in ("key.pem", "cert.pem"):
+            shutil.copy(issued / name, folder / f"{role}{name}")
+    return folder
+
+
 @pytest.fixture
-def nodes(host_packages: Path, hosts_folder: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Node]]:
+def controller(hosts_folder: Path) -> Controller:
+    return Controller(hosts_folder / "secrets/ca")
+
+
+@pytest.fixture
+def pki_folder(request: pytest.FixtureRequest, controller: Controller, hosts_folder: Path) -> Path:
+    """With a parameter, the playbooks' scripts issue the certificates, and have revoked those of the host `gone`."""
+    if not hasattr(request, "param"):
+        return make_certificates(hosts_folder / "pki")
+    for host in ("kept", "gone"):
+        controller.roll_out(host, hosts_folder / host)
+    folder = install(hosts_folder / "kept", hosts_folder / "pki")
+    for name in ("cacrl.pem", "ca-crl.pem"):
+        (folder / name).write_text(controller.register("keep", "kept")["list"])
+    return folder
+
+
+@pytest.fixture
+def nodes(
+    host_packages: Path, hosts_folder: Path, pki_folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[list[Node]]:
     load_binding(host_packages)
-    pki = make_certificates(hosts_folder / "pki")
+    pki = pki_folder
     # libvirt's default ports are ephemeral ones. Any outgoing connection could take the chosen one while QEMU starts.
     first_port = free_port()
     (hosts_folder / "libvirtd").write_text(LISTENING.format(first_port=first_port, last_port=first_port + 63))
@@ -80,6 +112,8 @@ def nodes(host_packages: Path, hosts_folder: Path, monkeypatch: pytest.MonkeyPat
                 "cert_file": pki / "cert.pem",
                 "key_file": pki / "key.pem",
             }
+            if (pki / "cacrl.pem").exists():
+                settings["crl_file"] = pki / "cacrl.pem"
             (state / "etc/libvirt/libvirtd.conf").write_text("".join(f'{k} = "{v}"\n' for k, v in settings.items()))
             host = LibvirtHost(host_packages, state)
             stack.callback(host.stop)
@@ -108,6 +142,39 @@ def test_guest_and_disk_move_over_tls_and_only_to_trusted_node(nodes: list[Node]
     assert (a.states(), b.states()) == ({}, {UUID: DomainState.RUNNING})
     with (b.folder / "guests" / UUID / "disk.raw").open("rb") as copy:
         assert copy.read(16) == b"the guest's data"
+
+
+@pytest.mark.parametrize("pki_folder", ["with a revocation list"], indirect=True)
+def test_revoked_host_can_neither_control_libvirt_nor_send_a_guest(
+    nodes: list[Node], controller: Controller, hosts_folder: Path
+) -> None:
+    a, b = nodes
+    libvirt, _ = import_libvirt()
+    revoked = install(hosts_folder / "gone", hosts_folder / "revoked")
+    libvirt.open(b.driver.migration_uri).close()
+    with pytest.raises(libvirt.libvirtError):
+        libvirt.open(b.driver.migration_uri.replace(str(hosts_folder / "pki"), str(revoked)))
+
+    a.driver.create(GUEST)
+    b.driver.receive(GUEST)
+    install(hosts_folder / "gone", a.folder / "etc/pki")
+    (a.folder / "etc/pki/ca-crl.pem").unlink()
+    with pytest.raises(HypervisorError):
+        a.driver.migrate(MigrationSpec(UUID, b.endpoint))
+    assert a.states() == {UUID: DomainState.RUNNING}
+
+    install(hosts_folder / "kept", a.folder / "etc/pki")
+    a.driver.migrate(MigrationSpec(UUID, b.endpoint))
+
+    # A host keeps its list when the authority is replaced.
+    for phase in ("trust", "issue", "finish"):
+        controller.act(phase)
+        controller.roll_out("kept", hosts_folder / "kept", renew=True)
+    for node in nodes:
+        install(hosts_folder / "kept", node.folder / "etc/pki")
+    a.driver.receive(GUEST)
+    b.driver.migrate(MigrationSpec(UUID, a.endpoint))
+    assert a.states() == {UUID: DomainState.RUNNING}
 
 
 @pytest.mark.parametrize("shared", [False, pytest.param(True, marks=pytest.mark.soak)])

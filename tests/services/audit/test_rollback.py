@@ -9,7 +9,8 @@ import pytest
 from fleet.cli.outcome import INTERRUPTED, USAGE
 from fleet.ledger.backup import dump
 from fleet.ledger.db import migrate
-from fleet.ledger.records.access import namespaces
+from fleet.ledger.nodes import node_tokens
+from fleet.ledger.records.access import namespace_keys, namespaces
 from fleet.ledger.upgrades import spared
 from fleet.services.audit import upgrade_archives
 from tests.support.ledger.fleet_setup import execute, rows
@@ -73,6 +74,36 @@ def test_load_that_was_cut_off_is_repeated_with_the_same_verdict(site, is_unchan
 
     assert (undone["is_unchanged"], site.contents()) == (is_unchanged, before)
     assert set(site.backups.iterdir()) == {Path(backup), Path(undone["saved"])}
+
+
+def test_what_was_revoked_since_the_upgrade_stays_revoked(site):
+    db = site.db
+    ordinary, *others = rows(db, "SELECT namespace, name FROM namespace_keys ORDER BY namespace DESC, name")
+    read_only = rows(db, "SELECT namespace, name FROM read_only_keys")[0]
+    node = rows(db, "SELECT name FROM nodes WHERE state <> 'deleted'")[0]["name"]
+    execute(db, "UPDATE nodes SET token_hash = 'leaked' WHERE name = :name", name=node)
+    backup = site.upgrade()
+    for key in (ordinary, read_only):
+        assert namespace_keys.delete_key(db, **key)
+    assert node_tokens.revoke(db, node, by="ann")
+
+    site.roll_back(backup)
+
+    assert rows(db, "SELECT namespace, name FROM namespace_keys ORDER BY namespace DESC, name") == others
+    assert read_only not in rows(db, "SELECT namespace, name FROM read_only_keys")
+    assert not rows(db, "SELECT 1 FROM nodes WHERE token_hash = 'leaked'")
+
+
+@ON_SQLITE
+def test_restore_without_a_record_suspends_keys_until_one_command_confirms_them(site):
+    site.upgrade()
+
+    assert "fleet ctl confirm-keys" in site.ctl("after-restore", "--daemons-stopped").err
+    suspended = site.succeeds("confirm-keys", "--dry-run")["items"]
+
+    assert suspended
+    assert site.succeeds("confirm-keys")["items"] == [key | {"state": "active"} for key in suspended]
+    assert site.succeeds("confirm-keys", "--dry-run")["items"] == []
 
 
 @ON_MARIADB

@@ -81,7 +81,7 @@ class KeyAnswer(ResponseModel):
     name: str
     created_at: Timestamp
     expires_at: Timestamp | None
-    state: Literal["active", "expired"]
+    state: Literal["active", "expired", "suspended"] = Field(description="`suspended`: by a restore of the database")
     former_ends_at: Timestamp | None = Field(description="when the secret before the last rotation expires")
     read_only: bool
 
@@ -109,6 +109,7 @@ async def revoking(auth: Authenticator) -> AsyncIterator[None]:
         await sleep(REVOCATION_SECONDS)  # this may be the retry of a revocation whose response was lost
         raise
     auth.clear_cache()
+    await run_sync(auth.after_revocation)
     await sleep(REVOCATION_SECONDS)
 
 
@@ -208,6 +209,8 @@ async def rotate_key(
     rotate = partial(keys.rotate, same_lifetime="expires_in_seconds" not in body.model_fields_set)
     async with nullcontext() if body.grace_seconds else revoking(auth):
         view, key = await run_sync(rotate, name, body.expires_in_seconds, body.grace_seconds, retry_key)
+    if body.grace_seconds:
+        await run_sync(auth.after_revocation)
     return NewKeyAnswer.of(view, key=key)
 
 

@@ -1,7 +1,7 @@
 """`/nodes`. Admin only, except that a node may publish its own sample."""
 
 from dataclasses import replace
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
 from pydantic import Field, model_validator
 from starlette.responses import Response
@@ -17,7 +17,7 @@ from fleet.api.routers.events import EventAnswer, EventQuery, ScheduledAnswer
 from fleet.api.routers.tasks import START_RESPONSES, DeadlineSeconds, TaskAnswer, start_answer
 from fleet.api.routing import make_router
 from fleet.api.schemas import NO_STORE, NullIfEmpty, ResponseModel, Timestamp, source
-from fleet.ledger.nodes import blocks, node_registry
+from fleet.ledger.nodes import blocks, kept_devices, node_registry
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.model.body_problems import StrictModel
 from fleet.model.capacity.resources import Amounts, Limits
@@ -28,6 +28,7 @@ from fleet.model.fencing.blocks import Block
 from fleet.model.fencing.node_return import ReturnState
 from fleet.model.hardware.gpu_declaration import InventoryBody
 from fleet.model.hardware.gpu_report import Unit
+from fleet.model.hardware.hardware import GROUPS_MAX
 from fleet.model.input_errors import invalid
 from fleet.model.nodes import pressure
 from fleet.model.nodes.figures import memory_shortfall_of
@@ -303,7 +304,7 @@ def update_node(ctx: ContextDep, caller: AdminDep, name: Name, body: NodeChange)
 @router.delete(
     "/{name}", operation_id="node_remove", status_code=204, response_class=Response, responses=errors(404, 409)
 )
-def remove_node(ctx: ContextDep, caller: AdminDep, name: Name, *, lost: bool = False) -> None:
+def remove_node(ctx: ContextDep, auth: AuthenticatorDep, caller: AdminDep, name: Name, *, lost: bool = False) -> None:
     """Remove a node that has no instances.
 
     `lost` confirms that the node is dead and its guests are off: its operations end and its instances become `lost`.
@@ -314,6 +315,7 @@ def remove_node(ctx: ContextDep, caller: AdminDep, name: Name, *, lost: bool = F
         lost_node.give_up(ctx, name, caller)
     else:
         removed_node.remove(ctx, name, caller)
+    auth.after_revocation()
 
 
 @router.post("/{name}/adopt", operation_id="node_adopt", status_code=201, responses=errors(404, 409))
@@ -362,6 +364,7 @@ def make_token(
 ) -> NodeTokenAnswer:
     """Create the node's token and revoke its previous one. Only this response contains the token."""
     view, token = node_tokens.create(ctx.database, caller, name, retry_key, secret=auth.secret)
+    auth.after_revocation()
     response.headers.update(NO_STORE)
     return NodeTokenAnswer.of(view, token=token)
 
@@ -369,9 +372,31 @@ def make_token(
 @router.delete(
     "/{name}/token", operation_id="node_token_revoke", status_code=204, response_class=Response, responses=errors(404)
 )
-def revoke_token(ctx: ContextDep, caller: AdminDep, name: Name) -> None:
+def revoke_token(ctx: ContextDep, auth: AuthenticatorDep, caller: AdminDep, name: Name) -> None:
     """Revoke the node's token."""
     node_tokens.revoke(ctx.database, caller, name)
+    auth.after_revocation()
+
+
+class ReleaseBody(StrictModel):
+    addresses: list[Annotated[str, Field(max_length=32)]] = Field(
+        min_length=1, max_length=GROUPS_MAX, description="Such as `0000:3b:00.0`"
+    )
+
+
+@router.post(
+    "/{name}/devices/release",
+    operation_id="node_release_devices",
+    status_code=204,
+    response_class=Response,
+    responses=errors(404, 409),
+)
+def release_devices(ctx: ContextDep, caller: AdminDep, name: Name, body: ReleaseBody) -> None:
+    """Let any namespace get these free PCI devices, with the rest of their IOMMU groups. fleet does not erase them."""
+    node = nodes.get(ctx.database, name)
+    kept_devices.release(
+        ctx.database, node.node_id, name, {address.lower() for address in body.addresses}, by=caller.by
+    )
 
 
 @router.post("/{name}/cordon", operation_id="node_cordon", responses=errors(404))

@@ -15,7 +15,7 @@ from uuid import uuid4
 
 from typer import Argument, Context, Exit, Option
 
-from fleet.cli.commands import ledger_upgrade
+from fleet.cli.commands import ledger_upgrade, restored_keys
 from fleet.cli.commands.config import Config, settings_of
 from fleet.cli.commands.offsite import app as offsite_commands
 from fleet.cli.completion.completion import instance_option, node_option
@@ -99,6 +99,7 @@ app.command()(ledger_upgrade.migrate_db)
 app.command()(ledger_upgrade.upgrade_ledger)
 app.command()(ledger_upgrade.check_rollback)
 app.command()(ledger_upgrade.roll_back_ledger)
+app.command()(restored_keys.confirm_keys)
 
 
 @app.command()
@@ -372,7 +373,7 @@ def load_backup(
     stopped: Annotated[bool, Option("--daemons-stopped", help="Confirm that no daemon of fleet runs")] = False,
     config: Config = None,
 ) -> None:
-    """Replace the database with a backup, upgrade its schema, and end its open work as `after-restore` does."""
+    """Replace the database with a backup, upgrade its schema, and do what `after-restore` does."""
     from fleet.services.audit import backups
     from fleet.services.audit.after_backup import discard_open_work
 
@@ -380,6 +381,7 @@ def load_backup(
         raise Misused("this replaces the whole database", "stop all daemons, then add --daemons-stopped")
     with open_database(config, any_format=True) as database:
         manifest = backups.load(database, archive, Path(settings_of(config).admin_key_file))
+        restored_keys.replay_revocations(database, config)
         rows = discard_open_work(database, operator())
     cli.output.text(f"loaded the backup that {manifest.host} took at {manifest.taken_at}")
     cli.output.listing(rows, ("ended", "node", "uuid", "name"), title="tasks and operations")
@@ -391,12 +393,13 @@ def after_restore(
     stopped: Annotated[bool, Option("--daemons-stopped", help="Confirm that no daemon of fleet runs")] = False,
     config: Config = None,
 ) -> None:
-    """End the tasks and operations that a restored backup would repeat. Run it before any daemon starts."""
+    """End the open work of a restored backup, and repeat the later revocations. Run it before any daemon starts."""
     from fleet.services.audit.after_backup import discard_open_work
 
     if not stopped:
         raise Misused("this ends all open work without undoing it", "stop all daemons, then add --daemons-stopped")
     with open_database(config) as database:
+        restored_keys.replay_revocations(database, config)
         rows = discard_open_work(database, operator())
     cli.output.listing(rows, ("ended", "node", "uuid", "name"), title="tasks and operations")
 

@@ -388,6 +388,17 @@ def uncordon(cli: CliContext, name: Name) -> None:
 
 
 @app.command()
+def release_device(
+    cli: CliContext,
+    name: Name,
+    addresses: Annotated[list[str], Argument(metavar="ADDRESS...", help="A PCI address, such as 0000:3b:00.0")],
+) -> None:
+    """Let any namespace get a PCI device that is kept for its last one. Erase the device first."""
+    cli.api.request("POST", f"{_path(name)}/devices/release", {"addresses": addresses})
+    cli.output.text(f"any namespace can get {', '.join(addresses)} on {name}")
+
+
+@app.command()
 def drain(cli: CliContext, name: Name, options: DrainOptions, wait: Wait = False) -> None:
     """Migrate all instances off a node, then leave it cordoned. An instance that cannot move keeps running."""
     task = cli.api.request("POST", f"{_path(name)}/drain", options.body())

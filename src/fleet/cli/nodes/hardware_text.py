@@ -8,6 +8,7 @@ from string import ascii_lowercase, ascii_uppercase
 from typing import Any, Final
 
 from fleet.cli.printing.output import Output, wrap
+from fleet.model.capacity.supply import UNKNOWN_NAMESPACE
 from fleet.model.hardware.cpu_list import cpu_list_text
 
 Part = Mapping[str, Any]
@@ -104,6 +105,9 @@ def _device_lines(groups: Sequence[Part]) -> Iterator[str]:
 
 
 def _use_of(unit: Part) -> str:
+    if not unit["used"] and unit.get("kept_for"):
+        owner = "an unknown namespace" if unit["kept_for"] == UNKNOWN_NAMESPACE else unit["kept_for"]
+        return f"kept for {owner}" if unit["total"] else f"kept for {owner} ({NOT_OFFERED})"
     if not unit["used"]:
         return FREE
     holders = " and ".join(map(_name_of, unit["holders"])) or "in use"

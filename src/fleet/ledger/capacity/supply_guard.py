@@ -10,13 +10,13 @@ from fleet.ledger.capacity.holdings import LockedStocks
 from fleet.ledger.capacity.one_admission import Supplied
 from fleet.ledger.capacity.totals import TotalsChange
 from fleet.ledger.db.statements import Record
-from fleet.ledger.nodes import node_rows
+from fleet.ledger.nodes import kept_devices, node_rows
 from fleet.ledger.plan import Growth, Plan, ReserveCharge, ResizeCharge
 from fleet.ledger.records.events import Event
 from fleet.model.capacity.admission import Charge, Refused, Stage
 from fleet.model.capacity.resources import Amounts, DimensionFigure
 from fleet.model.capacity.stock import Stock
-from fleet.model.capacity.supply import Holding, only_shared, totals_of, use_of
+from fleet.model.capacity.supply import Holding, Need, only_shared, totals_of, use_of
 from fleet.model.hardware.gpu_inventory import GPUS, uuids_of
 from fleet.model.hardware.hardware import locked_mb_of
 
@@ -32,7 +32,7 @@ def take(
     """
     growth = plan.growth
     node_id = growth.node_id
-    needs = growth.needs
+    needs = _needs_of(growth)
     held = before.holdings if before else ()
     if isinstance(growth, ResizeCharge) and not growth.sets_resources:
         return NO_SUPPLIES
@@ -63,6 +63,7 @@ def take(
     counted = use_of([(node_id, held if in_place else only_shared(held))])
     if not stocks.take(node_id, growth.instance_uuid, chosen, counted, guarded=is_guarded):
         return _shortage(growth, stock, usable)
+    kept_devices.keep(conn, node_id, (holding for holding in chosen if holding not in usable), growth.namespace)
     locked_memory.lower_limit(conn, node_id, lost_mb, totals)
     if before and not isinstance(growth, ReserveCharge):  # the new holdings replace the old holdings
         old = counted if in_place else holdings.use_by(conn, [before])
@@ -77,8 +78,13 @@ def take(
     )
 
 
+def _needs_of(growth: Growth) -> list[Need]:
+    """The charge's namespace decides which kept devices it gets, whatever its request says."""
+    return [need._replace(namespace=growth.namespace) for need in growth.needs]
+
+
 def _shortage(growth: Growth, stock: Stock, usable: Sequence[Holding]) -> Refused:
-    figures = tuple(stock.figure(need, usable) for need in stock.applicable(growth.needs))
+    figures = tuple(stock.figure(need, usable) for need in stock.applicable(_needs_of(growth)))
     exceeded = [figure for figure in figures if figure.exceeded] or figures
     return Refused(growth.node_id, Stage.GPU if exceeded[0].dimension == GPUS else Stage.RESOURCES, figures)
 

@@ -204,6 +204,7 @@ table(
     column("shared", String(128), ""),  # the name of the counter that replaces `used`
     column("declared_by", String(8), ""),
     column("updated_at", Moment, index=True),
+    column("kept_for", Name, "", since=47),  # `nodes/kept_devices.py`
     since=19,
 )
 
@@ -270,7 +271,16 @@ table(
     column("former_created_at", Moment, null=True, since=7),
     column("former_ends_at", Moment, null=True, since=7),
     column("read_only", Boolean, "0", since=39),
+    column("suspended", Boolean, "0", since=46),  # `records/access/suspensions.py`
     index("expires_at", since=7),
+)
+
+table(
+    "revocations",  # `records/access/revocations.py`
+    column("kind", String(32), primary_key=True),
+    column("subject", String(255), primary_key=True),
+    column("ends_at", Moment, primary_key=True, autoincrement=False),
+    since=46,
 )
 
 table(

@@ -9,6 +9,7 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import FreshSelect, Sql
 from fleet.ledger.records import events
+from fleet.ledger.records.access import revocations
 from fleet.ledger.records.requests import idempotency
 from fleet.ledger.records.requests.idempotency import Keyed
 
@@ -47,12 +48,19 @@ def store(
         if (node := LOCK.first(conn, name=name)) is None:
             return None
         SET.run(conn, id=node["id"], token_hash=token_hash)
+        if node["token_digest"] != token_hash:
+            revocations.add_token(conn, node["token_digest"])
         events.record(conn, "node", name, "node token made", {"replaced": bool(node["token_digest"])}, by=by)
         view = NodeTokenView(node=name, created_at_us=node["now_us"], expires_at_us=expires_at_us)
         idempotency.keep(conn, keyed, asdict(view))
         return view
 
     return db.unit_once(work, lambda conn, _: LOCK.scalar(conn, name=name) == token_hash)
+
+
+def end_with_node(conn: Connection, name: str) -> None:
+    """Record that the token ends with the removal of its locked node."""
+    revocations.add_token(conn, LOCK.scalar(conn, name=name))
 
 
 def revoke(db: Database, name: str, *, by: str) -> bool | None:
@@ -63,6 +71,7 @@ def revoke(db: Database, name: str, *, by: str) -> bool | None:
             return None
         if node["token_digest"]:
             SET.run(conn, id=node["id"], token_hash="")
+            revocations.add_token(conn, node["token_digest"])
             events.record(conn, "node", name, "node token revoked", {}, by=by)
         return str(node["token_digest"])
 

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from sqlalchemy import Connection
 
 from fleet.ledger.db.statements import Record
-from fleet.ledger.nodes import supplies
+from fleet.ledger.nodes import kept_devices, supplies
 from fleet.model.capacity import capacity
 from fleet.model.capacity.resources import LOCKED_MEMORY
 from fleet.model.capacity.supply import Declarer, Supply
@@ -34,7 +34,7 @@ def declare(conn: Connection, node: Record, sample: SampleIn, config: ClusterCon
     offer = sample.hardware or HardwareOffer()
     offered = offer.supplies_keeping_reserves(measured.memory_reserved_mb or 0, config.instance_overhead_mb)
     conflicts = _conflicts(offered, known)
-    offered = [supply for supply in offered if supply not in conflicts]
+    offered = kept_devices.with_marks([supply for supply in offered if supply not in conflicts], known)
     locked = _locked_memory(known, measured)
     if passes_gpus or locked.used or any(supply.whole for supply in offered):
         offered.append(locked)

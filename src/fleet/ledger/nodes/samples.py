@@ -24,6 +24,7 @@ from fleet.ledger.nodes import (
     last_samples,
     loads,
     node_rows,
+    node_tokens,
     offered_hardware,
     offered_pools,
     pool_identities,
@@ -132,7 +133,7 @@ HELD = Sql("""
     SELECT c.instance_uuid, i.namespace, i.name FROM charges c LEFT JOIN instances i ON i.uuid = c.instance_uuid
     WHERE c.node_id = :node_id ORDER BY c.id LIMIT :limit
 """)
-_NODE_TABLES = ("scheduler_node_capacity", "node_metrics", "node_load", "node_gpus", "node_resources")
+_NODE_TABLES = ("scheduler_node_capacity", "node_metrics", "node_load", "node_gpus")
 DELETES = [Sql(f"DELETE FROM {table} WHERE node_id = :node_id") for table in _NODE_TABLES]
 
 
@@ -476,7 +477,8 @@ def _remove(conn: Connection, name: str, by: str) -> Record:
         raise Conflict(f"node {name!r} still holds {listed}; delete them or drain the node first", instances=uuids)
     assert NodeState.DELETED in LEGAL_STATES[NodeState(node["state"])]
     last_samples.keep(conn, node, row)
-    for statement in DELETES:
+    node_tokens.end_with_node(conn, name)
+    for statement in (*DELETES, supplies.WITHDRAW_ALL, supplies.DELETE_UNUSED):  # a kept device stays kept
         statement.run(conn, node_id=node["id"])
     SET_NODE.run(conn, node_id=node["id"], state=NodeState.DELETED, good_probes=0)
     events.record(conn, "node", name, "node removed", {"state": node["state"]}, by=by)

@@ -1,6 +1,7 @@
 """Reads and declares the supplies of nodes. `capacity/holdings.py` changes their use.
 
-A supply that is no longer declared gets the total 0. Its row goes with the first declaration after its last holder.
+A supply that is no longer declared gets the total 0. Its row goes with the first declaration after its last holder,
+unless it is a device that is kept for a namespace (`kept_devices.py`).
 """
 
 import json
@@ -17,8 +18,9 @@ from fleet.model.capacity.supply import NO_NODE, Declarer, Supply
 from fleet.model.errors import Conflict
 from fleet.model.hardware.gpu_inventory import GPUS
 
-# In the order of `Supply`. One JSON array costs the driver less than nine columns (see `WideSelect`).
-COLUMNS = "r.node_id, r.name, r.total, COALESCE(s.used, r.used), r.part, r.whole, r.cell, r.shared, r.declared_by"
+# In the order of `Supply`. One JSON array costs the driver less than ten columns (see `WideSelect`).
+COLUMNS = """r.node_id, r.name, r.total, COALESCE(s.used, r.used), r.part, r.whole, r.cell, r.shared, r.declared_by,
+    r.kept_for"""
 WITH_SHARED = f"LEFT JOIN node_resources s ON s.node_id = {NO_NODE} AND s.name = r.shared AND s.part = ''"
 # The count of whole cards, or that of a MIG profile. Whether a request can use such a count depends on the node's
 # cards, so only `capacity/gpus.py` reads these rows, together with the cards. The range lets the primary key serve.
@@ -37,13 +39,18 @@ NAMES = Sql(f"""
     WHERE r.declared_by <> '' AND n.state <> 'deleted' AND NOT {IS_GPUS}
 """)
 LOCKED = Sql(f"SELECT node_id, used FROM node_resources WHERE node_id IN :nodes AND name = '{LOCKED_MEMORY}'")
-_DECLARED = ("total", "whole", "cell", "shared", "declared_by")
+_DECLARED = ("total", "whole", "cell", "shared", "declared_by", "kept_for")
 DECLARE = Sql(f"""
     INSERT INTO node_resources (node_id, name, part, {each("#", _DECLARED)}, updated_at)
     VALUES (:node_id, :name, :part, {each(":#", _DECLARED)}, {{now}})
     {{or_update}} {each("# = :#", _DECLARED)}, updated_at = {{now}}
 """)
-DELETE_UNUSED = Sql("DELETE FROM node_resources WHERE node_id = :node_id AND declared_by = '' AND used = 0")
+DELETE_UNUSED = Sql("""
+    DELETE FROM node_resources WHERE node_id = :node_id AND declared_by = '' AND used = 0 AND kept_for = ''
+""")
+WITHDRAW_ALL = Sql("""
+    UPDATE node_resources SET total = 0, used = 0, declared_by = '', updated_at = {now} WHERE node_id = :node_id
+""")
 # Cluster views read a node again when its own row has changed, and the guest cache when its generation has.
 TOUCH_NODE = Sql("UPDATE nodes SET updated_at = {now} WHERE id = :node_id")
 RAISE_GENERATION = Sql("UPDATE scheduler_node_capacity SET generation = generation + 1 WHERE node_id = :node_id")

@@ -39,6 +39,7 @@ class Verdict:
     activity: Mapping[str, int]
     spared_instances: Sequence[str]  # this and the next: `spared.py`
     spared_snapshots: Sequence[str]
+    revocations: Sequence[tuple[str, str, int]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -45,6 +45,8 @@ NOT_COMPARED: Final = frozenset(
         *("snapshot_holds", "snapshot_checks", "snapshot_schedules", "maintenance_guests", "summaries", "conditions"),
         # history
         *("events", "forgotten_events", "decisions", "decision_bases", "fencings", "backtests", "idempotency_keys"),
+        # a rollback replays these
+        "revocations",
         # the state of the daemons, and of the upgrade
         *("leases", "job_leases", "group_turns", "writer_slots", "node_spawns", "notifications", "notification_tests"),
         *("upgrades", "upgrade_digests"),
@@ -126,8 +128,18 @@ _SUBJECTS: Final = {
         effects={Difference.ADDED: "it is forgotten; its finished moves stay"},
     ),
     "maintenance_nodes": Subject(kind="node in maintenance"),
-    "namespaces": Subject(kind="namespace", where="deleted_at IS NULL"),
-    "namespace_keys": Subject(kind="key", effects={Difference.REMOVED: "it is valid again; delete it again"}),
+    "namespaces": Subject(
+        kind="namespace",
+        where="deleted_at IS NULL",
+        effects={Difference.REMOVED: "it comes back without its keys; remove it again"},
+    ),
+    "namespace_keys": Subject(
+        kind="key",
+        effects={
+            Difference.CHANGED: "a new secret is forgotten, and the old one stays revoked; create the key again",
+            Difference.REMOVED: "it stays deleted",
+        },
+    ),
     "namespace_quotas": Subject(kind="quota", ignored=_COUNTERS),
     "namespace_claims": Subject(
         kind="claim", names=("namespace",), where="coverage_state = 'active'", ignored=(*_COUNTERS, "folded")

@@ -23,7 +23,7 @@ class Stock:
         if is_gpu(need.name):
             return gpu_inventory.supplies_for(self.gpus, need)
         supplies = hardware.with_open_reserves(self.supplies) if need.may_use_reserve else self.supplies
-        return [supply for supply in supplies if need.accepts(supply)]
+        return [need.as_seen(supply) for supply in supplies if need.accepts(supply)]
 
     def applicable(self, needs: Sequence[Need]) -> list[Need]:
         """Leave out the needs whose `only_with` is not met on this node."""

@@ -7,6 +7,7 @@ from itertools import groupby
 from typing import Final, NamedTuple
 
 NO_NODE: Final = 0  # the node id of a shared counter
+UNKNOWN_NAMESPACE: Final = "?"  # no namespace has this name, so a device that is kept for it goes to none
 
 
 class Declarer(StrEnum):
@@ -30,6 +31,7 @@ class Need(NamedTuple):
     only_with: tuple[str, ...] = ()  # if set, it applies only where the node passes one of these resources through
     shared_vcpus: int = 0  # of huge pages: the vCPUs that they confine to the shared threads of their cell
     may_use_reserve: bool = False  # of the memory of a cell, for a guest that moves
+    namespace: str | None = ""  # it also gets the devices that are kept for this one; None: for any
 
     @property
     def resource(self) -> str:
@@ -44,6 +46,12 @@ class Need(NamedTuple):
             and self.unit_size in {0, supply.total or supply.used}
         )
 
+    def as_seen(self, supply: "Supply") -> "Supply":
+        """A device that is kept for another namespace counts as used."""
+        if not supply.kept_for or self.namespace in {None, supply.kept_for}:
+            return supply
+        return supply._replace(used=max(supply.used, supply.total))
+
 
 class Supply(NamedTuple):
     """A part of a node's resource. Stored decisions hold the fields by position, so add new ones at the end."""
@@ -56,6 +64,7 @@ class Supply(NamedTuple):
     cell: int | None = None
     shared: str = ""  # the name of a counter of several nodes; the resource then has one part, and no cell
     declared_by: str = Declarer.NODE
+    kept_for: str = ""  # of a device: the namespace whose data it may have
 
     @property
     def free(self) -> int:

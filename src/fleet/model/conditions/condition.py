@@ -73,6 +73,7 @@ class ConditionKind(StrEnum):
     BACKUP_OVERDUE = "backup_overdue"
     OFFSITE_FAILED = "offsite_failed"
     OFFSITE_OVERDUE = "offsite_overdue"
+    KEYS_SUSPENDED = "keys_suspended"
     CREDENTIAL_EXPIRING = "credential_expiring"
     FENCE_DEVICE_FAILING = "fence_device_failing"
     SECURITY_UPDATES = "security_updates"
@@ -240,6 +241,9 @@ TRAITS: Final[dict[ConditionKind, Traits]] = {
         "cluster", "The last off-site backup, or its check of the restic repository, has failed."
     ),
     ConditionKind.OFFSITE_OVERDUE: Traits("cluster", "The newest complete off-site backup is over two days old."),
+    ConditionKind.KEYS_SUSPENDED: Traits(
+        "cluster", "A restore of the database has suspended users' keys, and the admin has not confirmed them."
+    ),
     ConditionKind.CREDENTIAL_EXPIRING: Traits(
         "host",
         "A certificate, a certificate authority or a node token expires within 30 days. Critical within 7 days.",

@@ -241,7 +241,14 @@ def is_device(item: Supply | Holding) -> bool:
 
 
 def needs_of(
-    *, cpus: int, memory_mb: int, dedicated: bool, huge_pages_mb: int, named: Mapping[str, int], has_cards: bool
+    *,
+    cpus: int,
+    memory_mb: int,
+    dedicated: bool,
+    huge_pages_mb: int,
+    named: Mapping[str, int],
+    has_cards: bool,
+    namespace: str = "",
 ) -> tuple[Need, ...]:
     """Return all needs of a guest apart from GPUs. Cores come first, because the first need chooses the cell."""
     needs = [Need(CORES, cpus, local=True)] if dedicated else []
@@ -249,7 +256,7 @@ def needs_of(
         shared_vcpus = 0 if dedicated else cpus
         needs.append(Need(_cell_memory_name(huge_pages_mb), memory_mb, local=True, shared_vcpus=shared_vcpus))
     names = [name for name, amount in named.items() if amount]
-    needs += [Need(name, named[name], local=dedicated) for name in names]
+    needs += [Need(name, named[name], local=dedicated, namespace=namespace) for name in names]
     if huge_pages_mb:  # reserved pages are subtracted from the node's memory already
         return tuple(needs)
     # Only a node knows whether a name stands for devices or for a count.

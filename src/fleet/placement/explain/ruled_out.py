@@ -7,6 +7,7 @@ from typing import Final
 # A reason's own words come before those of its stage. A stage that is not listed appears by name.
 _BY_REASON: Final = {
     "cordoned": "cordoned",
+    "device_kept": "with devices that are kept for another namespace",
     "draining": "draining",
     "migration_source": "as its current node",
     "no_device": "without its disk bus, network card or devices for Windows",

@@ -27,6 +27,10 @@ def describe(query: PlacementQuery, frame: FleetColumns, among: Mask, *, transie
     if supplied.any() and needs_hardware:  # an earlier stage has dropped them
         where = f"the hardware is free on {abbreviate(names_of(frame, supplied))}, but something else is short there"
         return [where, *of_lost_overcommit(query, frame, supplied)]
+    kept = among & stocks.short_until_released(query, frame, needs)
+    if kept.any():
+        cause = f"free devices on {abbreviate(names_of(frame, kept))} are kept for another namespace"
+        return [f"{cause}; the admin erases them, and runs `fleet node release-device`"]
     # A resize keeps what it holds, even above a lowered count.
     everywhere = [need for need in needs if stocks.short_of(query, frame, [need])[among].all()]
     absent = {need: sentence for need in everywhere if (sentence := _not_offered(frame, need, among))}

@@ -175,6 +175,7 @@ class _SupplyJson(_Json):
     cell: int | None = Field(None, ge=0, lt=CELLS_MAX)
     shared: str = ""
     declared_by: Declarer = Field(Declarer.NODE, strict=False)
+    kept_for: str = ""
 
 
 class _HoldingJson(_Json):

@@ -1,7 +1,7 @@
 """resources: keep the nodes with enough free cores, huge pages, devices, custom resources and room in storage pools.
 
 A guest's pages come from one NUMA cell. So do a dedicated guest's cores, memory and devices. Memory that the guest
-locks must fit the physical memory.
+locks must fit the physical memory. A device that another namespace has used is not free until the admin releases it.
 
 Disks outside the pool `default` need their pool online. A move within a shared pool takes no room in it.
 
@@ -20,6 +20,7 @@ from fleet.placement.stage import DropReason, Drops, Example, Figures, Filter
 NAME = "resources"
 UNDECLARED = DropReason("resource_undeclared", "the node does not declare a requested resource")
 OTHER_CORES = DropReason("other_threads_per_core", "its cores have another number of threads than those of the guest")
+KEPT = DropReason("device_kept", "its free devices are kept for another namespace until the admin releases them")
 TOO_LITTLE = DropReason("resource_short", "too little of a requested resource is free on the node")
 POOL_MISSING = DropReason("pool_missing", "the node lacks the storage pool of a disk")
 POOL_OFFLINE = DropReason("pool_offline", "the storage pool of a disk is offline on the node")
@@ -63,7 +64,8 @@ def _of_others(query: PlacementQuery, frame: FleetColumns, needs: Sequence[Need]
             undeclared |= ~frame.supplies.declaring(need.name)
         if need.unit_size:
             other_cores |= ~stocks.total(frame, need).any(axis=0)
-    return (UNDECLARED, short & undeclared), (OTHER_CORES, short & other_cores), (TOO_LITTLE, short)
+    kept = stocks.short_until_released(query, frame, needs)
+    return (UNDECLARED, short & undeclared), (OTHER_CORES, short & other_cores), (KEPT, kept), (TOO_LITTLE, short)
 
 
 def figures(query: PlacementQuery, frame: FleetColumns, at: int) -> Figures:
@@ -95,6 +97,9 @@ _TWO_CELLS = {
 }
 _DEDICATED = {"dedicated": True, "huge_pages_mb": 2, "cpus": 2, "memory_mb": 2048}
 _DEVICE = {"custom_resources": {"nvme": 1}}
+_USED_DISK = {
+    "resources": [{"name": "nvme", "part": "144d:a808@0000:3b:00.0", "total": 1, "whole": True, "kept_for": "shop"}]
+}
 _DISK = {"data_disks": [{"name": "data", "size_gb": 10, "pool": "bulk"}]}
 _POOL = {"name": "pool/bulk", "total": 100, "used": 90, "shared": "storage/nfs"}
 _FULL = {"resources": [{**_POOL, "used": 91}]}
@@ -106,7 +111,7 @@ _MOVE = {**_DISK, "reason": "migrate", "instance": "i1"}
 
 STAGE = Filter(
     order=17.5,
-    reasons=(UNDECLARED, OTHER_CORES, TOO_LITTLE, POOL_MISSING, POOL_OFFLINE, POOL_NEARLY_FULL, POOL_FULL),
+    reasons=(UNDECLARED, OTHER_CORES, KEPT, TOO_LITTLE, POOL_MISSING, POOL_OFFLINE, POOL_NEARLY_FULL, POOL_FULL),
     drops=drops,
     figures=figures,
     capacity=True,
@@ -133,6 +138,8 @@ STAGE = Filter(
             node=_LOWERED,
             instances=_HOLDER,
         ),
+        Example("a device that its own namespace has used", request={**_DEVICE, "namespace": "shop"}, node=_USED_DISK),
+        Example("a device that another namespace has used", KEPT, {**_DEVICE, "namespace": "lab"}, _USED_DISK),
         Example("a core and pages of one cell", request=_DEDICATED, node=_TWO_CELLS),
         Example("three threads requested, two in each cell", TOO_LITTLE, {**_DEDICATED, "cpus": 3}, _TWO_CELLS),
         Example("the pages and the device are in different cells", TOO_LITTLE, _DEDICATED | _DEVICE, _TWO_CELLS),

@@ -53,6 +53,7 @@ FILE_KEY_PREFIX: Final = "admin-file."
 NODE_TOKEN_PREFIX: Final = "fleet-node."  # noqa: S105
 INVALID_TOKEN: Final = "the token is missing, not valid or expired; get one from POST /auth"  # noqa: S105
 _WRONG_KEY: Final = "the namespace or its key is wrong"
+_SUSPENDED: Final = "the key is suspended since a restore of the database; the admin must run `fleet ctl confirm-keys`"
 
 # Secrets are random or long, so a moderate cost is enough. With another cost, no login would find a chosen secret.
 _HASHER: Final = PasswordHasher(time_cost=2, memory_cost=19_456, parallelism=1)
@@ -165,6 +166,7 @@ class Authenticator:
     clock: Callable[[], float]
     failures: "FailedLogins"
     elapsed: Callable[[], float] = time.monotonic
+    after_revocation: Callable[[], None] = lambda: None  # copies it to this host's file; blocks, and never raises
     last_time: float = 0.0  # of `clock`, at the last check of a token; the event loop must not wait for the database
     _cache: dict[str, tuple[Caller, float]] = field(default_factory=dict)
 
@@ -178,6 +180,8 @@ class Authenticator:
         if found is None:
             self.failures.login_failed(address, namespace)
             raise Unauthenticated(_WRONG_KEY)
+        if found.suspended:
+            raise Unauthenticated(_SUSPENDED)
         seconds = TOKEN_SECONDS if found.left_us is None else min(TOKEN_SECONDS, found.left_us // 1_000_000)
         if seconds < 1:
             raise Unauthenticated(_WRONG_KEY)
@@ -253,5 +257,5 @@ class Authenticator:
     def _credential_of(self, claims: Mapping[str, Any]) -> Credential | None:
         for credential in namespace_keys.credentials(self.database, claims["ns"], claims["key"]):
             if (credential.name, credential.created_at_us) == (claims["key"], claims["made"]):
-                return credential
+                return None if credential.suspended else credential
         return None

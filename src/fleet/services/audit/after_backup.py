@@ -12,7 +12,7 @@ from fleet.ledger.apply import apply
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.db.database import Database
 from fleet.ledger.networks import unknown_guests
-from fleet.ledger.nodes import blocks, drains, maintenance_nodes
+from fleet.ledger.nodes import blocks, drains, kept_devices, maintenance_nodes
 from fleet.ledger.plan import Outdated, Plan
 from fleet.ledger.records import instances, operations
 from fleet.ledger.records.events import Event
@@ -46,6 +46,7 @@ def discard_open_work(db: Database, by: str) -> list[dict[str, Any]]:
     disk_snapshots.end_rotations(db)
     descents.forget_all(db)
     blocks.forget(db)
+    kept_devices.forget_namespaces(db)
     unknown_guests.after_backup(db)
     apply(db, [Plan(events=(Event("cluster", "cluster", "database restored", {"ended": len(rows)}, "warning", by),))])
     return rows

@@ -12,7 +12,7 @@ from fleet.ledger.checks import address_list
 from fleet.ledger.db import migrate
 from fleet.ledger.db.database import Database
 from fleet.model.errors import FleetError
-from fleet.services.audit import memory_ratio
+from fleet.services.audit import memory_ratio, restored_keys
 
 _TIME_IN_NAME: Final = "%Y%m%dT%H%M%SZ"
 
@@ -66,13 +66,15 @@ def load(db: Database, path: Path, admin_key_file: Path) -> archive.Manifest:
     """Replace the database, and bring it to this release's format. After an interruption, load it again."""
     manifest = archive.check(path, migrate.head())
     with ZipFile(path) as members:
-        if not admin_key_file.exists():  # a host's own key may have replaced one that leaked
-            _write_admin_key(admin_key_file, members.read(archive.ADMIN_KEY))
+        admin_key = members.read(archive.ADMIN_KEY)
         with migrate.migration_lock(db), members.open(archive.DUMP) as stream:
             dump.load(db, stream)
     db.close()  # on Galera, the dump has replaced the record of the writer
     migrate.migrate(db)
     memory_ratio.settle(db)
+    has_own_key = admin_key_file.exists()  # it may have replaced one that leaked
+    if not has_own_key and not restored_keys.is_revoked_file_key(db, admin_key_file, admin_key.decode().strip()):
+        _write_admin_key(admin_key_file, admin_key)
     address_list.complete(db)  # before an API hands out an address that an old guest relies on
     return manifest
 

@@ -11,12 +11,16 @@
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from fleet.ledger.backup import loading
 from fleet.ledger.db import migrate
 from fleet.ledger.db.database import Database
+from fleet.ledger.records.access import revocations
+from fleet.ledger.records.access.replay import replay
+from fleet.ledger.records.access.revocations import Kind, Revocation
 from fleet.ledger.upgrades import activity, changes, record, spared
 from fleet.ledger.upgrades.changes import RowChange
 from fleet.ledger.upgrades.record import Upgrade, UpgradeState, Verdict
@@ -93,10 +97,18 @@ def _judge(db: Database, upgrade: Upgrade, path: Path, host: ControlHost, now: d
         activity=before,
         spared_instances=spared.instances(db) if changed else [],
         spared_snapshots=[row.key for row in added_snapshots],
+        revocations=_revoked_since(db, upgrade),
     )
     if activity.read(db) != before:
         raise Conflict("the ledger has changed while it was saved; stop all daemons, and run the command again")
     return verdict
+
+
+def _revoked_since(db: Database, upgrade: Upgrade) -> list[Revocation]:
+    """No daemon of this release starts before the migration has ended, and until then the table may be missing."""
+    if upgrade.state is not UpgradeState.MIGRATED:
+        return []
+    return sorted(revocation for revocation in revocations.read(db) if revocation.kind != Kind.GAP)
 
 
 def _load(db: Database, upgrade: Upgrade, verdict: Verdict, path: Path) -> None:
@@ -107,6 +119,8 @@ def _load(db: Database, upgrade: Upgrade, verdict: Verdict, path: Path) -> None:
         )
     upgrade_archives.load(db, path)
     spared.keep(db, verdict.spared_instances, verdict.spared_snapshots)
+    if verdict.revocations:
+        db.unit(partial(replay, revoked=[Revocation(*row) for row in verdict.revocations]))
     if verdict.is_unchanged and not upgrade.looked_loaded:
         loading.vouch(db)
     record.store(db, replace(upgrade, state=UpgradeState.LOADED, verdict=verdict))

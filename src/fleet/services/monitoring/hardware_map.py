@@ -29,8 +29,8 @@ def is_summed(name: str) -> bool:
 
 
 def of_node(db: Database, node: NodeView) -> dict[Supply, list[Holder]]:
-    """Return each part of the node's hardware that is offered or still held."""
-    parts = [supply for supply in node.supplies if supply.is_present and _is_hardware(supply)]
+    """Return each part of the node's hardware that is offered, still held, or kept for a namespace."""
+    parts = [supply for supply in node.supplies if (supply.is_present or supply.kept_for) and _is_hardware(supply)]
     held = charges.with_holdings(db, node.node_id) if any(part.used for part in parts) else []
     names = instances.names_by_uuid(db, [charge.instance_uuid for charge in held])
     holders = defaultdict(list)

@@ -187,5 +187,7 @@ def _emptied(node: NodeRecord, config: ClusterConfig) -> NodeRecord:
         capacity=CapacityRow(limits, Amounts()),
         metrics={**node.metrics, "queue_waiting": 0, SPINDLES_BUSY: 0},
         gpu=with_all_free(node.gpu),
-        supplies=tuple(own._replace(used=0, total=pools_gb.get(own.name) or own.total) for own in node.supplies),
+        supplies=tuple(
+            own._replace(used=0, kept_for="", total=pools_gb.get(own.name) or own.total) for own in node.supplies
+        ),
     )

@@ -17,6 +17,7 @@ function palette() {
 }
 
 const nameOf = ({ namespace, name }) => `${namespace}/${name}`;
+const keptText = ({ kept_for: owner }) => owner && `kept for ${owner === "?" ? "an unknown namespace" : owner}`;
 const notOffered = (part) => part.total === 0 && badge("no longer offered", "bad");
 
 const holderLine = (holder, colourOf, ...details) =>
@@ -31,7 +32,7 @@ const holderLine = (holder, colourOf, ...details) =>
 function unitBox(unit, label, colourOf) {
   const [holder] = unit.holders;
   const classes = [unit.used && "held", holder?.incoming && "incoming", !unit.total && "withdrawn"];
-  const title = unit.used ? unit.holders.map(nameOf).join(", ") : "free";
+  const title = unit.used ? unit.holders.map(nameOf).join(", ") : (keptText(unit) ?? "free");
   return el(["span.unit", ...classes].filter(Boolean).join("."), { title, ...(holder && colourOf(holder)) }, label);
 }
 
@@ -45,6 +46,10 @@ function unitGrid({ title, noun, units, label, describe }, colourOf) {
   const lines = [...byHolder.values()].map((own) =>
     holderLine(own[0].holder, colourOf, el("small", describe(own)), notOffered(own[0])),
   );
+  const kept = units.filter((unit) => unit.kept_for && !unit.used);
+  for (const [text, own] of Map.groupBy(kept, keptText)) {
+    lines.push(el("p.holder", badge(text, "warn"), el("small", describe(own))));
+  }
   const header = el("div.usage", el("span", title), el("small", figures));
   return el("div.part", { key: title }, header, el(`div.units.${noun}s`, boxes), lines);
 }

@@ -195,3 +195,16 @@ def test_a_licence_belongs_to_no_cell(wanted, has):
     decision, _ = refusal(view, **dedicated(2, custom_resources={"licence": wanted}))
 
     assert decision.summary.endswith(f"(not enough licence); n1 has {has}; the guest needs {wanted}")
+
+
+@pytest.mark.parametrize("is_dedicated", [False, True])
+def test_refusal_names_a_kept_device_but_not_its_namespace(is_dedicated):
+    offered = supplies_of(cell(0, 4, groups=[1]), lockable_mb=60_000)
+    kept = [supply._replace(kept_for="shop") if supply.name == "nvme" else supply for supply in offered]
+    view = view_of(a_node(resources=[supply._asdict() for supply in kept]))
+
+    refused, _ = refusal(view, namespace="lab", dedicated=is_dedicated, **NVME)
+
+    assert "free devices on n1 are kept for another namespace" in refused.summary
+    assert "shop" not in refused.summary
+    assert not decide(request_of(namespace="shop", dedicated=is_dedicated, **NVME), view, 0).refused

@@ -30,9 +30,9 @@
       register: sf_loaded
       changed_when: true
 
-    - name: Show the work that was ended
+    - name: Show the work that was ended, and what became of the keys
       ansible.builtin.debug:
-        msg: "{{ sf_loaded.stdout }}"
+        msg: "{{ sf_loaded.stdout }}\n{{ sf_loaded.stderr }}"
   always:
     - name: Remove the copy
       ansible.builtin.file:

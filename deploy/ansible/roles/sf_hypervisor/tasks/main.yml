@@ -11,8 +11,8 @@
   ansible.builtin.include_role:
     name: sf_tls
   loop:
-    - {authority: libvirt-ca, folder: /etc/pki/libvirt, group: root}
-    - {authority: qemu-ca, folder: /etc/pki/qemu, group: libvirt-qemu}
+    - {authority: libvirt-ca, folder: /etc/pki/libvirt, group: root, members: hypervisors, reads_list: true}
+    - {authority: qemu-ca, folder: /etc/pki/qemu, group: libvirt-qemu, members: hypervisors, reads_list: true}
   loop_control:
     loop_var: sf_tls_for
 

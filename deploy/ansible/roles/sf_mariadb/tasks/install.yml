@@ -23,5 +23,5 @@
   ansible.builtin.include_role:
     name: sf_tls
   vars:
-    sf_tls_for: {authority: galera-ca, folder: "{{ sf_galera_tls }}", group: mysql}
+    sf_tls_for: {authority: galera-ca, folder: "{{ sf_galera_tls }}", group: mysql, members: mariadb}
   when: sf_has_galera

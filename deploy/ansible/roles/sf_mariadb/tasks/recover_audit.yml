@@ -24,4 +24,4 @@
       What remains to do on {{ inventory_hostname }}, after `. /etc/sf/admin.sh`; see docs/operator/galera.md:
       - If the audit lists differences, run `fleet ctl rebuild-ledger --dry-run`, and then without that option.
       - Check the latest changes to keys, namespaces, claims, settings and nodes. The audit cannot see those.
-      - Replace the lost hosts, and run site.yml. Their keys stay valid until you run rotate-secrets.yml.
+      - Replace the lost hosts, and run site.yml. Their passwords stay valid until you run rotate-secrets.yml.

@@ -80,7 +80,7 @@ sf_mariadb_table_grants:
   maintenance_nodes: {api: *all, reconciler: *all}
   namespace_claims: {api: *all, reconciler: [SELECT, UPDATE, DELETE]}
   # The reconciler removes expired keys. It cannot read or write a hash.
-  namespace_keys: {api: *all, reconciler: [SELECT:namespace, SELECT:name, SELECT:expires_at, DELETE]}
+  namespace_keys: {api: *all, reconciler: [SELECT:namespace, SELECT:name, SELECT:expires_at, SELECT:suspended, DELETE]}
   namespace_quotas: {api: *all, reconciler: [SELECT, UPDATE]}
   # An update of created_at locks the namespace.
   namespaces: {api: *no_delete, reconciler: [SELECT, INSERT, UPDATE:created_at]}
@@ -97,6 +97,7 @@ sf_mariadb_table_grants:
   notifications: {api: [SELECT], reconciler: *all}
   operations: {api: *no_delete, reconciler: *all}
   pool_identities: {api: *all, reconciler: *all}
+  revocations: {api: [SELECT, INSERT], reconciler: []}
   rule_watches: {api: [SELECT, INSERT, DELETE], reconciler: [SELECT, INSERT, DELETE]}
   scheduler_node_capacity: {api: *all, reconciler: *all}
   shared_addresses: {api: [SELECT, INSERT, DELETE], reconciler: [SELECT, INSERT, DELETE]}

@@ -44,7 +44,12 @@ sign() {
 # START END. Only the public key comes from the request, so a host cannot choose its names.
 sign_request() {
     sign "$1" "$2" -keyfile "$authority.key" -cert "$authority.key" -in request -extensions host \
-        -subj "/O=fleet/CN=$host"
+        -subj "/O=fleet/CN=$host" >signed
+    # For register.py.
+    serial=$(openssl x509 -in signed -noout -serial)
+    issuer=$(openssl x509 -in signed -noout -issuer_hash)
+    echo "$host ${serial#*=} $issuer" >>"$authority.issued"
+    cat signed
 }
 
 # Certificates are backdated, because a host's clock may be behind.

@@ -9,6 +9,10 @@
   changed_when: true
   when: sf_tls_rotation != ''
 
+- name: Compare the host's certificates with the register
+  ansible.builtin.import_tasks: meet.yml
+  when: sf_tls_target.members is defined and not ansible_check_mode
+
 - name: Request a certificate unless the present one is good
   ansible.builtin.command:
     argv: [sh, -s]
@@ -18,7 +22,7 @@
     CA: "{{ sf_tls_ca }}"
     NAMES: "{{ sf_tls_alt_names }}"
     RENEW_SECONDS: "{{ (sf_tls_renew_days | float * 86400) | int }}"
-    RENEW: "{{ (sf_tls_renew | bool or sf_tls_rotation == 'issue') | lower }}"
+    RENEW: "{{ (sf_tls_renew | bool or sf_tls_rotation == 'issue' or sf_tls_is_revoked | bool) | lower }}"
     NEW_CA: "{{ sf_tls_new_ca | bool | lower }}"
     CHECK: "{{ ansible_check_mode | lower }}"
   check_mode: false
@@ -67,3 +71,7 @@
 - name: Issue the successors
   ansible.builtin.import_tasks: stock.yml
   when: sf_tls_rotation in ['', 'finish'] and not ansible_check_mode
+
+- name: Shut out the hosts that are gone
+  ansible.builtin.import_tasks: revoke.yml
+  when: sf_tls_target.reads_list | default(false) and not ansible_check_mode

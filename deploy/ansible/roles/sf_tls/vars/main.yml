@@ -1,7 +1,10 @@
 ---
-# Another role passes sf_tls_for to get a certificate from a separate authority.
+# Another role passes sf_tls_for to get a certificate from a separate authority. With `members`, the name of a group,
+# the certificates of hosts that leave that group are revoked.
 sf_tls_target: "{{ sf_tls_for | default({'authority': 'ca', 'folder': '/etc/sf/tls', 'group': 'sf-tls'}) }}"
 sf_tls_authority: "{{ sf_secrets_dir | expanduser | realpath }}/{{ sf_tls_target.authority }}"
+sf_tls_register: ["{{ ansible_playbook_python }}", -IS, "{{ role_path }}/files/register.py", "{{ sf_tls_authority }}"]
+sf_tls_is_revoked: "{{ (sf_tls_met.stdout | default('{}', true) | from_json).get('is_revoked', false) }}"
 sf_tls_seconds: "{{ ([sf_tls_days | float, 730] | min * 86400) | int }}"
 sf_tls_ca: >-
   {{ lookup('ansible.builtin.file', sf_tls_authority ~ '.pem') if (sf_tls_authority ~ '.pem') is file else '' }}

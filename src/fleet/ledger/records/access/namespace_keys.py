@@ -12,7 +12,8 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import FreshSelect, Sql
 from fleet.ledger.records import events
-from fleet.ledger.records.access import namespaces
+from fleet.ledger.records.access import namespaces, revocations
+from fleet.ledger.records.access.revocations import AT_ONCE, Kind, Revocation
 from fleet.ledger.records.requests import idempotency
 from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.model.base.timestamps import iso
@@ -23,7 +24,8 @@ EXPIRED_KEPT_SECONDS: Final = 7 * 86_400
 
 _NAMED = "namespace = :namespace AND name = :name"
 _SELECT = """
-    SELECT name, key_hash, read_only, created_at, expires_at, expires_at <= {now} AS expired,
+    SELECT name, key_hash, read_only, suspended, created_at, expires_at, expires_at <= {now} AS expired,
+        former_hash, former_created_at,
         CASE WHEN former_ends_at > {now} THEN former_ends_at END AS former_ends_at
     FROM namespace_keys
 """
@@ -50,7 +52,7 @@ INSERT = Sql(f"""
 """)
 ROTATE = Sql(f"""
     UPDATE namespace_keys SET key_hash = :key_hash, selector = :selector, created_at = {{now}},
-        expires_at = {_EXPIRY}, former_hash = '', former_created_at = NULL, former_ends_at = NULL
+        expires_at = {_EXPIRY}, former_hash = '', former_created_at = NULL, former_ends_at = NULL, suspended = 0
     WHERE {_NAMED}
 """)
 KEEP_FORMER = Sql(f"""
@@ -65,7 +67,8 @@ REPLACE_KEY = Sql("""
 """)
 OTHER_USABLE_KEYS = Sql("""
     SELECT COUNT(*) FROM namespace_keys
-    WHERE namespace = :namespace AND name <> :name AND read_only = 0 AND (expires_at IS NULL OR expires_at > {now})
+    WHERE namespace = :namespace AND name <> :name AND read_only = 0 AND suspended = 0
+        AND (expires_at IS NULL OR expires_at > {now})
 """)
 # Tombstones share the `config` table with the secrets, under names that no listing shows.
 _TOMBSTONE: Final = "secret.revoked."
@@ -84,10 +87,13 @@ class KeyView:
     expired: bool = False
     former_ends_at_us: int | None = None
     read_only: bool = False
+    suspended: bool = False
 
     @property
     def state(self) -> str:
-        return "expired" if self.expired else "active"
+        if self.expired:
+            return "expired"
+        return "suspended" if self.suspended else "active"
 
 
 class KeySecret(NamedTuple):
@@ -110,6 +116,7 @@ class Credential(NamedTuple):
     selector: str
     former: bool
     read_only: bool = False
+    suspended: bool = False  # it identifies its holder, but grants nothing
 
     def may_match(self, selector: str) -> bool:
         """Choose one of a rotated key's two secrets, so that a login verifies only one hash."""
@@ -179,19 +186,26 @@ def rotate_key(
         if same_lifetime:
             values["lifetime_us"] = None if old.expires_at is None else old.expires_at - old.created_at
         ROTATE.run(conn, where | values)
-        if grace_us and not old.expired:
+        ends_at = AT_ONCE
+        if grace_us and not (old.expired or old.suspended):
             new = GET.run(conn, where).one()
             ends_at = min(end for end in (new.created_at + grace_us, old.expires_at, new.expires_at) if end is not None)
             KEEP_FORMER.run(conn, where, key_hash=old.key_hash, created_at=old.created_at, ends_at=ends_at)
+        revocations.add_key(conn, old, ends_at)
         return _record(conn, where, "key rotated", keyed, by, grace_seconds=grace_us // 1_000_000)
 
     return db.unit(work, on_lost=lambda: _read_key_back(db, where, secret.key_hash))
 
 
 def replace_key(db: Database, namespace: str, name: str, key_hash: str, *, by: str = "") -> None:
-    """Store a key that never expires, replacing any key of that name."""
+    """Store the key of an `ADMIN_KEY_FILE`. It never expires, and replaces any key of that name."""
 
     def work(conn: Connection) -> None:
+        namespaces.TOUCH.run(conn, name=namespace)
+        old = GET.run(conn, namespace=namespace, name=name).first()
+        if old is not None and old.key_hash != key_hash:
+            revocations.add_key(conn, old)
+            revocations.add(conn, [Revocation(Kind.REPLACED_FILE_KEY, old.key_hash)])
         REPLACE_KEY.run(conn, namespace=namespace, name=name, key_hash=key_hash)
         events.record(conn, "namespace", namespace, "key replaced", {"key": name}, by=by)
 
@@ -214,18 +228,24 @@ def delete_key(
         row = LOCK.run(conn, where).first()
         if row is None:
             return False
-        is_usable = not (row.expired or row.read_only)
+        is_usable = not (row.expired or row.read_only or row.suspended)
         if keep_one and is_usable and not OTHER_USABLE_KEYS.run(conn, where).scalar_one():
             advice = "create another one first, without --read-only"
             raise Conflict(f"key {name} is the last usable one of namespace {namespace}; {advice}", state="last_key")
         DELETE.run(conn, where)
+        revocations.add_key(conn, row)
         if tombstone:
-            INSERT_TOMBSTONE.run(conn, name=_TOMBSTONE + row.key_hash[-32:], key_hash=row.key_hash)
+            add_tombstone(conn, row.key_hash)
+            revocations.add(conn, [Revocation(Kind.DELETED_FILE_KEY, row.key_hash)])
         events.record(conn, "namespace", namespace, "key deleted", {"key": name}, by=by)
         hashes.append(row.key_hash)
         return True
 
     return db.unit(work, on_lost=lambda: True if hashes and not _read_key_back(db, where, hashes[-1]) else None)
+
+
+def add_tombstone(conn: Connection, key_hash: str) -> None:
+    INSERT_TOMBSTONE.run(conn, name=_TOMBSTONE + key_hash[-32:], key_hash=key_hash)
 
 
 def tombstones(db: Database) -> list[str]:
@@ -268,6 +288,7 @@ def _credentials_of(row: Any) -> list[Credential]:
         selector=row.selector,
         former=False,
         read_only=bool(row.read_only),
+        suspended=bool(row.suspended),
     )
     if row.former_ends_at is None or row.former_ends_at <= row.now:
         return [current]
@@ -311,4 +332,5 @@ def _key_view(namespace: str, row: Any) -> KeyView:
         expired=bool(row.expired),
         former_ends_at_us=row.former_ends_at,
         read_only=bool(row.read_only),
+        suspended=bool(row.suspended),
     )

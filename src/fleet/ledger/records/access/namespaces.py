@@ -12,6 +12,7 @@ from sqlalchemy.exc import IntegrityError
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.records import events
+from fleet.ledger.records.access import revocations
 from fleet.ledger.records.requests import idempotency
 from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.model.errors import Conflict
@@ -28,6 +29,7 @@ DELETE = Sql("""
     AND NOT EXISTS (SELECT 1 FROM instances WHERE instances.namespace = :name AND instances.state <> 'deleted')
     AND NOT EXISTS (SELECT 1 FROM disk_snapshots s WHERE s.namespace = :name AND s.state = 'ready')
 """)
+LOCK_KEYS = Sql("SELECT * FROM namespace_keys WHERE namespace = :name {for_update}")
 DELETE_KEYS = Sql("DELETE FROM namespace_keys WHERE namespace = :name")
 DELETE_QUOTA = Sql("DELETE FROM namespace_quotas WHERE namespace = :name")
 DELETE_SNAPSHOT_POLICY = Sql("DELETE FROM snapshot_policies WHERE scope = :name")
@@ -100,6 +102,8 @@ def delete(db: Database, name: str, *, by: str = "") -> bool:
     def work(conn: Connection) -> bool:
         nonlocal attempted
         if DELETE.run(conn, name=name).rowcount:
+            for key in LOCK_KEYS.run(conn, name=name).all():
+                revocations.add_key(conn, key)
             DELETE_KEYS.run(conn, name=name)
             DELETE_QUOTA.run(conn, name=name)
             DELETE_SNAPSHOT_POLICY.run(conn, name=name)

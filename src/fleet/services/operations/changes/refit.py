@@ -41,7 +41,7 @@ class Refit:
         else:
             counts = Counter(group.name for group in self.given_up for _ in group.devices)
             listed = ", ".join(f"{count} of its {name} devices, the newest first" for name, count in counts.items())
-        return (f"the instance gives up {listed}; fleet erases no device, so its next holder can read its data",)
+        return (f"the instance gives up {listed}; its data stays, so the device is kept for this namespace",)
 
     @property
     def devices_given_up(self) -> list[str]:
@@ -86,7 +86,8 @@ def _devices_given_up(
     if charge is None:
         return ()
     before = Assignment.of(charge.holdings)
-    needs = [Need(name, resources[name], local=dedicated) for name in before.device_names if resources.get(name)]
+    kept = [name for name in before.device_names if resources.get(name)]
+    needs = [Need(name, resources[name], local=dedicated, namespace=instance.namespace) for name in kept]
     stock = Stock(supplies.of_nodes(db, [charge.node_id]).get(charge.node_id, ()))
     after = Assignment.of(stock.fit(needs, charge.holdings) or stock.overdraw(needs, charge.holdings))
     return tuple(group for group in before.groups if group not in after.groups)

@@ -68,6 +68,8 @@ def _keep_usable(run: ModuleRun, key: Key) -> Key:
 def _why_unusable(run: ModuleRun, key: Key) -> str | None:
     if key.state == "expired":
         return f"key {key.name} has expired"
+    if key.state == "suspended":
+        return f"key {key.name} is suspended since a restore of the database"
     if run.options["dest"] is None:
         return None
     secret = _stored_secret(run)

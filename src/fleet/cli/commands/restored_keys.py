@@ -1,0 +1,46 @@
+"""What `fleet ctl` does to the keys of a restored backup."""
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+from typer import Option
+
+from fleet.cli.commands.config import Config, settings_of
+from fleet.cli.ledger_access import open_database, operator
+from fleet.cli.parsing.dry_run import ExitCode, require_dry_run
+from fleet.cli.printing.output import note, warn
+from fleet.cli.session import CliContext
+
+if TYPE_CHECKING:
+    from fleet.ledger.db.database import Database
+
+
+def replay_revocations(database: "Database", config: Path | None) -> None:
+    from fleet.services.audit.restored_keys import revoke_again
+
+    restored = revoke_again(database, Path(settings_of(config).admin_key_file), operator())
+    if restored.revoked_keys:
+        note(f"these keys were deleted or rotated after the backup, and stay so: {', '.join(restored.revoked_keys)}")
+    if restored.revoked_nodes:
+        note(f"these nodes need a new token, as theirs was revoked: {', '.join(restored.revoked_nodes)}")
+    if restored.suspended_keys:
+        warn(
+            "this host has no complete record of the keys that were revoked after the backup, so users' keys are "
+            f"suspended: {restored.suspended_keys}; delete the revoked ones, and run `fleet ctl confirm-keys`"
+        )
+
+
+def confirm_keys(
+    cli: CliContext,
+    dry_run: Annotated[bool, Option("--dry-run", help="Only list the suspended keys")] = False,
+    exit_code: ExitCode = False,
+    config: Config = None,
+) -> None:
+    """Let all keys work again that a restore has suspended. First delete those that were revoked after the backup."""
+    from fleet.ledger.records.access import suspensions
+
+    require_dry_run(exit_code=exit_code, dry_run=dry_run)
+    with open_database(config) as database:
+        keys = suspensions.listing(database) if dry_run else suspensions.confirm(database, by=operator())
+    rows = [{**key._asdict(), "state": "suspended" if dry_run else "active"} for key in keys]
+    cli.output.listing(rows, ("namespace", "name", "state"), title="suspended keys")

@@ -1,0 +1,81 @@
+"""Keeps the revocations of the ledger and of this host's file equal, in both directions.
+
+The file gets what any API has revoked. The ledger gets what it has lost, as after a start of Galera without a member.
+"""
+
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from fleet.ledger.backup import history
+from fleet.ledger.capacity import cluster
+from fleet.ledger.db.database import Database
+from fleet.ledger.records.access import revocations
+from fleet.ledger.records.access.replay import replay
+from fleet.services.access import revocation_file
+from fleet.services.access.revocation_file import Copy
+from fleet.telemetry import get_logger, logged_errors
+
+POLL_SECONDS: Final = 5.0
+REFRESH_SECONDS: Final = 600.0  # the file's time shows a restore that this host has followed the ledger
+
+_log = get_logger(__name__)
+
+
+class RevocationKeeper:
+    def __init__(self, db: Database, admin_key_file: Path, elapsed: Callable[[], float] = time.monotonic) -> None:
+        self.stop = threading.Event()
+        self._db = db
+        self._admin_key_file = admin_key_file
+        self._elapsed = elapsed
+        self._copied_count: int | None = None
+        self._refresh_at = float("-inf")
+
+    def run(self) -> None:
+        errors = logged_errors(_log, "revocations.copy_postponed", "revocations.copy_broke")
+        while not self.stop.wait(POLL_SECONDS):
+            with errors:
+                self.merge_if_due()
+
+    def merge_if_due(self) -> None:
+        if self._elapsed() >= self._refresh_at or revocations.count(self._db) != self._copied_count:
+            self.merge()
+
+    def after_revocation(self) -> None:
+        """The revocation has committed, so no failure here may fail its request. `run` repeats a failed merge."""
+        with logged_errors(_log, "revocations.copy_postponed", "revocations.copy_broke"):
+            self.merge()
+
+    def merge(self) -> None:
+        ledger_id = history.ledger_id(self._db)
+        if ledger_id is None:
+            return
+        path = revocation_file.path_of(self._admin_key_file, ledger_id)
+        try:
+            self._copied_count = self._merge_with(path)
+        except OSError as error:
+            _log.error("revocations.not_copied", path=str(path), reason=str(error))
+            self._copied_count = None
+            with suppress(OSError):  # a restore would trust the outdated file
+                path.unlink()
+        self._refresh_at = self._elapsed() + REFRESH_SECONDS
+
+    def _merge_with(self, path: Path) -> int:
+        """Return the number of revocations. The database is never awaited under the lock, which all processes need."""
+        db = self._db
+        now_us = cluster.now_us(db)
+        earlier = revocation_file.read(path)  # first, or a concurrent revocation would look forgotten
+        known = revocations.read(db)
+        if earlier is not None and (forgotten := earlier.revocations - known):
+            replayed = db.unit(partial(replay, revoked=forgotten))
+            _log.warning("revocations.replayed", keys=replayed.keys, nodes=replayed.nodes)
+            known |= forgotten
+        with revocation_file.locked(path) as folder:
+            present = revocation_file.read(path)
+            merged = known | present.revocations if present else known
+            revocation_file.write(path, folder, Copy(merged, now_us))
+        return len(known)

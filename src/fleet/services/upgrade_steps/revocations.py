@@ -1,0 +1,23 @@
+"""Certificates can be revoked only once the controller knows them, and used devices need a release."""
+
+from fleet.ledger.checks import observed_domains
+from fleet.ledger.db.database import Database
+from fleet.ledger.nodes import supplies
+from fleet.model.custom_resources import is_custom
+
+
+def steps(db: Database) -> list[str]:
+    found = []
+    if any(node.backend == "libvirt" for node in observed_domains.nodes(db)):
+        found.append(
+            "If this upgrade did not come from site.yml, run that playbook once before you remove a host, so that it "
+            "knows which certificates to revoke. If you have discarded a host since the last rotate-secrets.yml, run "
+            "that too."
+        )
+    custom_names = [name for name in supplies.declared_names(db) if is_custom(name)]
+    if supplies.nodes_with_devices(db, custom_names):
+        found.append(
+            "A PCI device that a guest gives back is kept for that guest's namespace. To let another namespace have "
+            "it, erase it, and run `fleet node release-device NODE ADDRESS`."
+        )
+    return found
