@@ -68,6 +68,7 @@ CHANGED = {
         "the upgrade stores the earlier default; the value is compared"
     ),
     "/admin/config items": "has more keys; each old one is asked for by itself",
+    "/admin/config-groups items": "has other keys; each old one is asked for by itself",
     r"\S+/events items kept \d+ sentence": "the wording may change; the message and the payload are compared",
     r"\S+/events items kept \d+ part": "numbers a decision's events, of which one may be skipped",
     r"/attention (?!conditions|unknown)\w+": "0.6.0 lists only conditions",
