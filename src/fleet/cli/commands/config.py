@@ -71,7 +71,10 @@ def settings_of(path: Path | None, *required_keys: str, warn: bool = False) -> "
     except ConfigError as error:
         hint = "`fleet config show` prints every key" if file.exists() else f"there is no {file}"
         if file == DEFAULT_PATH and not file.exists():
-            hint += "; name a file with --config or FLEET_CONFIG (after `./dev run`: `. var/env.sh`)"
+            hint += (
+                "; run this on a host of the fleet, or name a file with --config or FLEET_CONFIG "
+                "(after `./dev run`: `. var/env.sh`)"
+            )
         raise Misused(f"the configuration cannot be used:\n{error}", hint) from None
     for warning in settings.warnings if warn else ():
         console(error=True).print(f"warning: {warning}", style="yellow")

@@ -68,7 +68,7 @@ _SUBJECTS: Final = {
             *("decision_id", "placement_attempts"),
         ),
         effects={
-            Difference.ADDED: "its guest stays, and `rebuild-ledger` records it; one without a guest is forgotten",
+            Difference.ADDED: "it is recorded again, without its history; if it has no guest yet, it is forgotten",
             Difference.CHANGED: "its guest stays as it is, and the ledger follows the domain",
             Difference.REMOVED: "it is listed again, without a guest; delete it again",
         },
@@ -79,7 +79,7 @@ _SUBJECTS: Final = {
         where="state = 'ready'",
         ignored=("rotating", "pinned", "verified_at", "verify_requested_at"),
         effects={
-            Difference.ADDED: "its files stay, and `rebuild-ledger` lists it",
+            Difference.ADDED: "it is listed again, because its files stay",
             Difference.REMOVED: "it stays deleted, unless all its files are still there",
         },
     ),
