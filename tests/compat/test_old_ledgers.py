@@ -67,6 +67,7 @@ CHANGED = {
     r"/admin/config/(AUTO_(EVACUATE|RETURN|LEAVE_BROKEN_HOST)|RECOVERY_PACE) (is_set|updated_at|updated_by)": (
         "the upgrade stores the earlier default; the value is compared"
     ),
+    r"(/admin/config/|.*snapshot config )(CONFIRM_DATA_LOSS|INCREMENTAL_SNAPSHOTS|(STRICT|UNIQUE)_NAMES)": "always on",
     "/admin/config items": "has more keys; each old one is asked for by itself",
     "/admin/config-groups items": "has other keys; each old one is asked for by itself",
     r"\S+/events items kept \d+ sentence": "the wording may change; the message and the payload are compared",
@@ -244,9 +245,11 @@ def test_responses_match_old_release(ledger: Ledger) -> None:
     if "verified_at" not in ledger.answers["/admin/resources"]["drift"]:
         verification.store_if_due(ledger.database, lease, 0)
     with api(ledger.url, ledger.at_us, ledger.secrets["system"]) as client:
-        found = [
-            line for path, old in ledger.answers.items() for line in differences(old, client.get(path).json(), path)
-        ]
+        found = []
+        for path, old in ledger.answers.items():
+            is_snapshot = re.fullmatch("/snapshots/[^/]+", path)  # a bare name stays in the admin's namespace
+            query = f"?namespace={old['namespace']}" if is_snapshot else ""
+            found += differences(old, client.get(path + query).json(), path)
 
     assert not found, "\n".join(found)
 

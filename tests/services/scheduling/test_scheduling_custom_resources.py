@@ -245,7 +245,7 @@ def test_fork_needs_its_own(db, ctx):
     refusal = refused(fork.fork(ctx, source.uuid, fork.fork_request(source, "second")))
     assert "2 of 2 licence in use" in refusal.detail
     assert refusal.remedies()
-    fork.fork(ctx, source.uuid, fork.fork_request(source), force=True)
+    fork.fork(ctx, source.uuid, fork.fork_request(source, "forced"), force=True)
 
     assert used(db) == {"n1": 3}
     assert [payload["custom_resources"] for payload in payloads(db, fork.FORCED)] == [{"licence": 1}]

@@ -55,7 +55,7 @@ def test_fork_uses_source_node_and_skips_stages(db: Database, ctx: Context) -> N
     source = running(ctx, apart("db"))
     placement_setup.node(db, ctx, "b", {"tier": "gold"})
 
-    forked = made(fork(ctx, source.uuid, body(**apart("db"), placement={"labels": {"tier": "gold"}})))
+    forked = made(fork(ctx, source.uuid, body(name="copy", **apart("db"), placement={"labels": {"tier": "gold"}})))
     assert forked.node == "a"
     view = instances.get(db, forked.uuid)
     assert view is not None
