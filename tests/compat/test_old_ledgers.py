@@ -68,6 +68,11 @@ CHANGED = {
         "the upgrade stores the earlier default; the value is compared"
     ),
     r"(/admin/config/|.*snapshot config )(CONFIRM_DATA_LOSS|INCREMENTAL_SNAPSHOTS|(STRICT|UNIQUE)_NAMES)": "always on",
+    "/client-settings confirm_data_loss": "a command on a terminal always asks",
+    r"/admin/config/RAM_OVERCOMMIT_RATIO (default|is_set|updated_at|updated_by)": "the upgrade may keep the old ratio",
+    r"(/admin/config/|/admin/snapshot config )(ENFORCE_NEIGHBOUR_RULES|DEFAULT_RESTART|SHOW_NODES_TO_TENANTS).*": (
+        "their defaults are the safe ones"
+    ),
     "/admin/config items": "has more keys; each old one is asked for by itself",
     "/admin/config-groups items": "has other keys; each old one is asked for by itself",
     r"\S+/events items kept \d+ sentence": "the wording may change; the message and the payload are compared",
