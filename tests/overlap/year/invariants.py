@@ -25,6 +25,7 @@ FENCED_AFTER_SECONDS_MIN = 15
 WATCHFUL_STRIDE_SECONDS = 30  # while a time limit runs
 _OF_CLOSED_NODE = {"node_cordoned", "node_failed_twice"}
 _OF_PAST_EVENT = {"operation_failed", "own_operation_failed"}  # these are listed for a day
+_OF_NO_FAULT = {"guests_unsaved"}  # this site has no snapshot policy
 
 
 @dataclass
@@ -233,7 +234,7 @@ class Invariants:
             kind, _colon, key = row.id.partition(":")
             follows_from_closing = kind == "cannot_lose_host" or (kind in _OF_CLOSED_NODE and key in closed)
             is_given_up = kind == "maintenance_stuck" and site.has_given_up_maintenance
-            if not (closed and follows_from_closing) and not is_given_up and kind not in _OF_PAST_EVENT:
+            if not (closed and follows_from_closing) and not is_given_up and kind not in _OF_PAST_EVENT | _OF_NO_FAULT:
                 yield f"the condition {row.id} lasts"
 
     def _has_failed_twice_in_a_week(self, machine: Machine) -> bool:

@@ -12,7 +12,7 @@ from fleet.cli.app import run
 from fleet.client import Client, waiting
 from tests.support.api.instance_json import shown_instance
 
-UUID = str(uuid4())
+UUID = "38d38123-caaa-4014-8ae3-2205f4caca99"
 DISK = {"name": "data", "size_gb": 1, "pool": "default", "snapshot": True}
 GUEST = shown_instance(uuid=UUID, name="web", namespace="shop", node="n1", state="running", data_disks=[DISK])
 ACCEPTED = {
