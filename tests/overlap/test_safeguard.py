@@ -264,7 +264,7 @@ def test_a_repair_makes_no_disk_anew_that_was_removed_since(world):
 
 def begin_evacuation_from_snapshot(world):
     do(world, "node n1; pool n1 nfs; create_with_disks a; run n1 a.create; snapshot a; run n1 a.snapshot")
-    do(world, "node n2; pool n2 nfs; power_off n1; evacuate n1 restore; lead; lead")
+    do(world, "node n2; pool n2 nfs; power_off n1; evacuate n1 restore+roll_back; lead; lead")
 
 
 def test_an_evacuation_replaces_the_disks_only_once(world):
@@ -277,7 +277,7 @@ def test_no_disk_is_put_back_over_a_guest_that_was_evacuated_since(world):
     begin_evacuation_from_snapshot(world)
     do(world, "disturb n2 a.evacuate refusal; run n2 a.evacuate; cancel_task evacuate; wait 130")
     do(world, "node n3; pool n3 nfs; cordon n2")
-    lose(world, "evacuate n1 restore; lead; lead; run n3 a.evacuate; power a stop; run n3 a.stop")
+    lose(world, "evacuate n1 restore+roll_back; lead; lead; run n3 a.evacuate; power a stop; run n3 a.stop")
     do(world, "power_on n1")
     wake_all(world)
     assert_job_refused(world, "n1", "clean", "node n3 has the guest's domain")

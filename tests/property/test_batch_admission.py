@@ -69,7 +69,7 @@ def blind_plan(ctx, namespace, create, *, is_enforced):
     body = {"cpus": 1, "memory_mb": 1, "tags": create["tags"], "placement": {"node": create["node"]}}
     new = prepare(ctx, namespace, InstanceRequest.model_validate(body))
     plan = new.plan(decide(ctx, new.applicant, ctx.views.view()).first_candidate())
-    request = InstanceRequest.model_validate({**body, "placement_rules": create["rules"]})
+    request = InstanceRequest.model_validate({**body, "name": new.uuid, "placement_rules": create["rules"]})
     arrival = plan.charge.arrival and replace(plan.charge.arrival, may_break=not is_enforced)
     return replace(
         plan,

@@ -58,7 +58,7 @@ class Api:
         return made(self.claim(*limits, **how))
 
     def create(self, cpus: int, memory_mb: int = 1, disk_gb: int = 0, *, of: str = "tenant") -> httpx.Response:
-        body = {"name": "i", "namespace": of, "cpus": cpus, "memory_mb": memory_mb, "disk_gb": disk_gb}
+        body = {"namespace": of, "cpus": cpus, "memory_mb": memory_mb, "disk_gb": disk_gb}
         return self.call("POST", "/instances", body)
 
     def show(self, claim: dict[str, Any]) -> dict[str, Any]:

@@ -14,9 +14,12 @@ class CutCause(StrEnum):
 
 def timeout_error(verb: str, full_name: str, shutdown_seconds: int) -> str:
     """`verb` is the command: stop or reboot."""
+    remedy = f"fleet instance stop {full_name} --force"
+    if verb == "reboot":
+        remedy = f"fleet instance reboot {full_name} --force"
     return (
         f"the guest did not shut down within its shutdown timeout of {shutdown_seconds} s, and still runs; "
-        f"give it more time, or cut its power with `fleet instance {verb} {full_name} --force`"
+        f"give it more time, or cut its power with `{remedy}`"
     )
 
 

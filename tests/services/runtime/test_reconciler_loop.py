@@ -282,6 +282,8 @@ def test_first_turn_stores_what_the_views_read(
         Subject.LOST_WRITES,
         Subject.STAYING_GUESTS,
         Subject.PAUSE,
+        Subject.POWER_DEVICES,
+        Subject.RECOVERY_BASIS,
     }
     assert {subject for subject in Subject if summaries.get(db, subject) is None} == stored_elsewhere
 

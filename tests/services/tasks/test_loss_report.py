@@ -48,6 +48,7 @@ def test_shared_disk_with_room_survives(db, capsys):
     for name in "ab":
         placement_setup.node(db, ctx, name, cpus=8, storage="nfs")
     running(ctx, {"name": "web", "cpus": 1})
+    capsys.readouterr()  # the log of the set-up
 
     assert exit_code(ctx) == 0
     assert capsys.readouterr().out.startswith("Yes: every instance has a destination and its data")

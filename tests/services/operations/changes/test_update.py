@@ -41,10 +41,11 @@ def test_update_changes_only_what_it_names(db, ctx):
     body = {"tags": {"role": "web", "old": "", "kept": "1"}, "user_data": "#!/bin/sh", "region": "", **on("a")}
     made = running(ctx, body | {"metadata": {"owner": "ann", "count": 1, "affinity": {"prefer_with_tag": ["db"]}}})
     charges = holds(db, made.uuid)
+    first_name = instances.get(db, made.uuid).name
     wanted = {"name": "db", "tags": {" role ": "db", "old": None, "absent": None}, "metadata": {"count": True}}
 
     assert update(ctx, made.uuid, **wanted, dry_run=True).instance.name == "db"
-    assert instances.get(db, made.uuid).name.startswith("instance-")
+    assert instances.get(db, made.uuid).name == first_name
     result = update(ctx, made.uuid, **wanted)
 
     after = instances.get(db, made.uuid)
@@ -57,7 +58,7 @@ def test_update_changes_only_what_it_names(db, ctx):
     assert (holds(db, made.uuid), len(operations.listing(db, 10, instance=made.uuid))) == (charges, 1)
     assert update(ctx, made.uuid, **wanted).changed == []
     (event,) = history(db, made.uuid, updates.UPDATED)
-    assert (event["before"]["name"], event["after"]["name"], event["by"]) == ("instance", "db", "ann")
+    assert (event["before"]["name"], event["after"]["name"], event["by"]) == (first_name, "db", "ann")
 
 
 def test_notes_stay_out_of_events_and_decisions(db, ctx):
