@@ -60,6 +60,9 @@ class HostsOfAnyRelease(ThreeHosts):
     def instance(self, name):
         return self.json(f"instance show {name}")
 
+    def snapshot_names(self):
+        return {f"{snapshot['namespace']}/{snapshot['name']}" for snapshot in self.json("snapshot list")["items"]}
+
     def start_guests(self):
         host = self.hosts[0]
         if not self.json("image list")["items"]:
@@ -206,7 +209,7 @@ def test_upgrade_during_a_migration_and_a_snapshot(fleet, wheel):
 
 def test_later_rollout_is_rolling_and_the_rollback_keeps_what_has_changed(fleet, wheel):
     nodes = {guest.name: guest.host.name for guest in fleet.guests}
-    snapshots = {snapshot["uuid"] for snapshot in fleet.json("snapshot list")["items"]}
+    snapshots = fleet.snapshot_names()
     backups = fleet.everywhere(BACKUPS)
     assert "all daemons stop" not in fleet.play("rollout.yml", sf_fleet_wheel=wheel, sf_log_level="warning")
     assert fleet.everywhere(BACKUPS) == backups
@@ -217,12 +220,15 @@ def test_later_rollout_is_rolling_and_the_rollback_keeps_what_has_changed(fleet,
     assert "later" in refusal.partition("Changed since the upgrade")[2]
     assert fleet.versions() == [package.__version__] * 3
 
+    report = json.loads(fleet.command("--json ctl check-rollback", check=False))
+    increments = {entry["name"].split()[0] for entry in report["unreadable"] if entry["kind"] == "snapshot"}
+
     with limited_pause(fleet, "the rollback"):
         fleet.play("rollback.yml", sf_undo_upgrade=True, sf_rollback_confirmed=True)
 
     assert fleet.instance("later")["state"] == "running"
     assert {name: fleet.instance(name)["node"] for name in nodes} == nodes
-    assert {snapshot["uuid"] for snapshot in fleet.json("snapshot list")["items"]} == snapshots != set()
+    assert fleet.snapshot_names() - increments == snapshots - increments != set()
     fleet.command("snapshot verify")
     fleet.command("instance delete later --wait --yes")
     assert_on_last_release(fleet)

@@ -196,7 +196,8 @@ def test_life_of_instances_an_image_and_a_claim(cluster: Cluster, client: Client
     first = client.instances.get("web-0")
     assert (first.state, first.disk_gb, first.image) == ("running", 2, "disk")
     assert first.tags == {"role": "web", "image": f"sha256-{client.images.get('disk').sha256}"}
-    assert (client.instances.get("app").namespace, client.instances.get("app").protected) == ("team", True)
+    of_tenant = client.instances.get(tofu.uuid("app"))
+    assert (of_tenant.namespace, of_tenant.protected) == ("team", True)
     assert "Warning" not in tofu.assert_no_change().output
 
     client.instances.update("web-0", tags={"role": "changed", "added": "by hand"})
@@ -221,7 +222,7 @@ def test_life_of_instances_an_image_and_a_claim(cluster: Cluster, client: Client
     protected = tofu.uuid("app")
     assert "instance app is protected" in tofu.fail("apply", "-auto-approve").words
     assert tofu.uuid("app") == protected
-    client.instances.update("app", protected=False)
+    client.instances.update(protected, protected=False)
     tofu.edit("protected = true", "")
     assert tofu.apply() == {app: "replace"}
     assert client.instances.get(protected).state == "deleted"
