@@ -41,6 +41,7 @@ def use_an_instance(client, node):
     assert listed == shown
     assert operation_show.sync(created.operation_id, client=client).state is models.OperationState.PENDING
 
+    request.name = "too-large"
     request.cpus = 999_999
     assert instance_create.sync(client=client, body=request).code is models.ProblemCode.OUT_OF_CAPACITY
 

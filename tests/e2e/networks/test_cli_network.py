@@ -37,6 +37,7 @@ def test_guest_gets_an_address_and_an_older_one_is_listed_as_unfiltered(fleet, n
     assert new in network("interfaces trunk-20 --json").out
     assert "--on trunk-22" in network("show trunk-22", 1).err
     assert "prod,trunk-20,192.0.2.0/24,192.0.2.50-192.0.2.59,1,9," in network("list --csv").out
+    assert "192.0.2.50-192.0.2.59" in network("list").out
     [interface] = network("interfaces prod --filtered --json").json["items"]
     assert interface["addresses"] == ["192.0.2.50"]
     assert "192.0.2.50" in fleet("instance", "list", "--name", "new").out
@@ -71,6 +72,7 @@ def test_repeated_options_make_a_network_with_both_ip_versions(fleet, network):
     network(f"create both --on trunk-21 {ipv4} {ipv6} --exclude 198.51.100.10-198.51.100.12 --exclude 2001:db8::10")
     created(fleet, "--network", "both", name="dual")
 
+    assert "2001:db8::/64" in network("list").out
     [interface] = network("interfaces both --json").json["items"]
     assert interface["addresses"] == ["198.51.100.13", "2001:db8::11"]
     assert "2001:db8::/64" in network("list").out

@@ -156,7 +156,7 @@ def test_state_survives_stop_and_start(running: tuple[subprocess.Popen[str], int
 def test_printed_commands_work_from_any_directory(
     running: tuple[subprocess.Popen[str], int, Path], tmp_path: Path
 ) -> None:
-    _, _, state = running
+    _, port, state = running
     printed = [line.strip() for line in state.with_suffix(".out").read_text().splitlines()]
     commands = [line for line in printed if line.startswith(("fleet ", ". "))]
     away = tmp_path / "elsewhere"

@@ -86,6 +86,21 @@ def test_what_is_unreadable_depends_on_the_earlier_release(site, ledger_format, 
     assert ("sim-a" in [row["name"] for row in unreadable]) == (ledger_format < LAST_FORMAT)
 
 
+@pytest.mark.parametrize(("guest", "problem"), [('{"machine": "q35"}', "may lose its filter"), (None, "may skip it")])
+def test_only_a_simulated_guest_may_be_skipped_for_its_basic_filter(site, guest, problem):
+    site.load(LAST_FORMAT)
+    site.upgrade()
+    uuid = rows(site.db, RUNNING)[0]["uuid"]
+    add_filter = "JSON_SET(request, '$.basic_filters', JSON_ARRAY(0))"
+    execute(
+        site.db, f"UPDATE instances SET request = {add_filter}, guest = :guest WHERE uuid = :id", guest=guest, id=uuid
+    )
+
+    [unreadable] = site.ctl("check-rollback").json["unreadable"]
+
+    assert problem in unreadable["problem"]
+
+
 def test_each_stored_form_names_the_first_release_that_reads_it():
     fields = {name for names in REQUEST_FIELDS.values() for name in names}
 

@@ -190,15 +190,16 @@ def _interfaces_path(name: str) -> str:
 def _print(cli: CliContext, network: Mapping[str, Any]) -> None:
     for warning in network["warnings"]:
         warn(warning)
-    cli.output.record(_shown(cli, network))
+    fields = _shown(cli, network)
+    if cli.output.is_human and not network["second_subnet"]:
+        fields = {name: value for name, value in fields.items() if not name.startswith("second_")}
+    cli.output.record(fields)
 
 
 def _shown(cli: CliContext, network: Mapping[str, Any]) -> Mapping[str, Any]:
     if not cli.output.is_human:
         return network
     fields = {name: value for name, value in network.items() if name != "warnings"}
-    if not network["second_subnet"]:
-        fields = {name: value for name, value in fields.items() if not name.startswith("second_")}
     fields["namespaces"] = network["namespaces"] or "(all)"
     if network["filter"] and not network["range"]:
         fields["filter"] = "basic (the address filter needs a range)"

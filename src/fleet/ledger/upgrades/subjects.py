@@ -79,7 +79,7 @@ _SUBJECTS: Final = {
         where="state = 'ready'",
         ignored=("rotating", "pinned", "verified_at", "verify_requested_at"),
         effects={
-            Difference.ADDED: "it is listed again, because its files stay",
+            Difference.ADDED: "its files stay, and it is listed again if the earlier release can read it",
             Difference.REMOVED: "it stays deleted, unless all its files are still there",
         },
     ),

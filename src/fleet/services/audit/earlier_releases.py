@@ -71,8 +71,12 @@ def _problems_of_instance(db: Database, row: RowChange, ledger_format: str) -> I
     instance = instances.get(db, row.key) if newer_fields else None
     if instance is None:
         return
-    unknown = ", ".join(sorted(newer_fields.intersection(instance.request)))
-    if unknown:
+    unknown_fields = newer_fields.intersection(instance.request)
+    if "basic_filters" in unknown_fields and instance.guest:  # a real domain has them beside its request
+        unknown_fields.remove("basic_filters")
+        yield "the earlier release has no basic filter, so the guest may lose its filter"
+    if unknown_fields:
+        unknown = ", ".join(sorted(unknown_fields))
         yield f"the earlier release does not know {unknown}; the guest runs on, but a rebuild may skip it"
     if row.difference is Difference.ADDED:
         if instance.guest and ledger_format < TODAYS_GUESTS_SINCE:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
@@ -11,7 +12,7 @@ import pytest
 
 from fleet.hypervisor.libvirt.host import Host
 from fleet.hypervisor.libvirt.xml.disks import DefinedDisk, disk_element, disks_in, set_volume, with_disk_names
-from fleet.hypervisor.libvirt.xml.domain import GuestFiles, domain_xml, read_definition
+from fleet.hypervisor.libvirt.xml.domain import GuestFiles, domain_xml, metadata_in, read_definition, with_record
 from fleet.model.domains.domain_spec import DomainSpec
 from fleet.model.networks.interfaces import version_1_macs
 from fleet.model.networks.network import parse_networks
@@ -160,3 +161,11 @@ def test_messages_of_libvirt_get_the_names_of_disks() -> None:
     assert (
         with_disk_names("migration of disk vdd failed: disk full", [logs]) == "migration of disk logs failed: disk full"
     )
+
+
+def test_basic_filters_are_kept_beside_the_request() -> None:
+    xml = domain_xml(replace(SPEC, request={"basic_filters": [0]}), HOST, FILES, NETWORKS)
+
+    assert "basic_filters" not in json.loads(metadata_in(xml)["request"])
+    assert read_definition(xml).domain.request["basic_filters"] == [0]
+    assert "basic_filters" not in with_record(metadata_in(xml), SPEC.record)

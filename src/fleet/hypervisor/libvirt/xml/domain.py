@@ -222,21 +222,26 @@ def _add_devices(devices: ET.Element, spec: DomainSpec, files: GuestFiles, netwo
 
 
 def record_metadata(record: DomainRecord) -> dict[str, str]:
+    # After a rollback, the rebuild of 0.5.0 would skip a guest whose request has a field that it does not know.
+    request = dict(record.request)
+    basic_filters = request.pop("basic_filters", [])
     metadata = {
         "name": record.name,
-        "request": json.dumps(record.request),
+        "request": json.dumps(request),
         "revision": "" if record.revision is None else str(record.revision),
         "protected": "yes" if record.protected else "no",
         "user_data_sha256": record.user_data_sha256,
     }
     if record.disk_ids is not None:
         metadata["disk_ids"] = json.dumps(record.disk_ids)
+    if basic_filters:
+        metadata["basic_filters"] = json.dumps(basic_filters)
     return metadata
 
 
 def with_record(metadata: Mapping[str, str], record: DomainRecord) -> dict[str, str]:
     """Return a domain's metadata with a new record. A remaining `EXACT_REVISION` could pass for a later revision."""
-    kept = {name: value for name, value in metadata.items() if name != EXACT_REVISION}
+    kept = {name: value for name, value in metadata.items() if name not in {EXACT_REVISION, "basic_filters"}}
     return kept | record_metadata(record)
 
 
@@ -270,6 +275,8 @@ def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain
     paths += [domain.findtext("os/kernel"), domain.findtext("os/initrd")]
     memory_mb = int(domain.findtext("memory", "0")) // 1024  # libvirt always writes KiB
     request: StoredRequest = json.loads(metadata.get("request", "{}"))
+    if "basic_filters" in metadata:
+        request["basic_filters"] = json.loads(metadata["basic_filters"])
     plugged = domain.find("vcpu[@current]")
     vcpus = int(domain.findtext("vcpu", "1") if plugged is None else plugged.attrib["current"])
     hardware = hardware_xml.hardware_in(metadata)
