@@ -1,5 +1,7 @@
 """Real daemons stream the disks of a real guest: from a folder and from Ceph, and beside the previous release."""
 
+import json
+
 import pytest
 
 from fleet.disk_stream.sums import BLOCK_BYTES
@@ -13,7 +15,8 @@ pytestmark = [pytest.mark.system, pytest.mark.timeout(1800)]
 def assert_holds(node: LibvirtNode, name: str, expected) -> None:
     """qemu-img checks the stored file, and compares the export."""
     [stored] = (node.plane.state / "snapshots" / node.caller.snapshots.get(name).uuid).glob("*.qcow2")
-    node.host.run(["qemu-img", "check", "-q", "-f", "qcow2", stored])
+    without_backing_file = {"driver": "qcow2", "backing": None, "file": {"driver": "file", "filename": str(stored)}}
+    node.host.run(["qemu-img", "check", "-q", f"json:{json.dumps(without_backing_file)}"])
     exported = expected.with_name(f"{name}.qcow2")
     node.caller.snapshots.export(name, exported)
     node.host.run(["qemu-img", "compare", "-f", "qcow2", "-F", "raw", exported, expected])
