@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from fleet.ledger.records.access import namespaces
+from fleet.model.access.rights import VIEWER
 from fleet.model.base.units import GIB
 from fleet.model.disks import Disk
 from fleet.model.errors import Conflict
@@ -139,7 +140,7 @@ def test_state_of_a_tpm_cannot_be_imported(tenant: Tenant) -> None:
 def test_other_tenants_and_read_only_keys_are_refused(tenant: Tenant) -> None:
     assert tenant.begin(namespace="system")["status"] == 404
     uuid = tenant.begin()["uuid"]
-    for caller, status in ((Caller(namespace="other"), 404), (replace(tenant.caller, read_only=True), 403)):
+    for caller, status in ((Caller(namespace="other"), 404), (replace(tenant.caller, rights=VIEWER), 403)):
         tenant.caller = caller
         assert (tenant.upload(uuid, "root").status_code, tenant.complete(uuid).status_code) == (status, status)
     assert tenant.begin("second")["status"] == 403

@@ -20,6 +20,7 @@ from fleet.api.read_only import reads_only
 from fleet.api.routers.events import EventAnswer, EventQuery
 from fleet.api.routing import make_router
 from fleet.api.schemas import NO_STORE, Lifetime, ResponseModel, Timestamp, source
+from fleet.model.access.rights import Rights, Role
 from fleet.model.body_problems import StrictModel
 from fleet.model.capacity.resources import Amounts
 from fleet.model.errors import NotFound
@@ -47,6 +48,8 @@ class KeyBody(StrictModel):
     name: Name
     expires_in_seconds: Lifetime | None = None
     read_only: bool = Field(False, description="It changes nothing, and reads no user data, consoles or disks")
+    role: Role = Role.OWNER
+    tag: str | None = None
 
 
 class RotateBody(StrictModel):
@@ -123,7 +126,7 @@ async def login(request: Request, auth: AuthenticatorDep, body: LoginBody, respo
     auth.failures.refuse_known(address, body.namespace)  # a blocked client must not queue for a thread
     response.headers.update(NO_STORE)
     token = await run_sync(auth.login, body.namespace, body.key, address, limiter=_logins)
-    return TokenAnswer.of(token, release=RELEASE)
+    return TokenAnswer.of(token, read_only=token.rights.role is Role.VIEWER, release=RELEASE)
 
 
 @router.get("/namespaces", operation_id="namespace_list")
@@ -184,7 +187,8 @@ def list_keys(keys: KeyRingDep, paging: PagingQuery) -> Page[KeyAnswer]:
 @takes_dry_run
 def create_key(keys: KeyRingDep, body: KeyBody, retry_key: RetryKeyDep) -> NewKeyAnswer:
     """Create a key. Only this response contains its secret. It expires no later than the caller's key."""
-    view, key = keys.create(body.name, body.expires_in_seconds, retry_key, read_only=body.read_only)
+    rights = Rights.parse(Role.VIEWER if body.read_only else body.role, body.tag)
+    view, key = keys.create(body.name, body.expires_in_seconds, retry_key, rights=rights)
     return NewKeyAnswer.of(view, key=key)
 
 

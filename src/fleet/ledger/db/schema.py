@@ -28,6 +28,7 @@ Real = sa.Numeric(20, 3, asdecimal=True)
 Blob = sa.LargeBinary().with_variant(LONGBLOB(), "mysql", "mariadb")
 Uuid = String(36)
 Name = String(63)
+TagText = String(1129)  # KEY or KEY=VALUE
 
 
 def table(name: str, *items: Any, since: int = 1) -> None:
@@ -272,8 +273,9 @@ table(
     column("former_hash", String(255), "", since=7),  # valid until `former_ends_at`
     column("former_created_at", Moment, null=True, since=7),
     column("former_ends_at", Moment, null=True, since=7),
-    column("read_only", Boolean, "0", since=39),
     column("suspended", Boolean, "0", since=46),  # `records/access/suspensions.py`
+    column("role", String(16), "owner", since=49),
+    column("tag", TagText, null=True, since=49),
     index("expires_at", since=7),
 )
 

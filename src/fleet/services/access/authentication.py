@@ -29,6 +29,7 @@ from fleet.ledger.records.access import namespace_keys, namespaces
 from fleet.ledger.records.access.namespace_keys import Credential
 from fleet.ledger.records.access.namespaces import NamespaceView
 from fleet.ledger.records.access.secrets import shared
+from fleet.model.access.rights import Rights
 from fleet.model.errors import DatabaseUnavailable, Unauthenticated
 from fleet.model.nodes.node_token import expiry_us
 from fleet.model.request import is_name
@@ -64,7 +65,7 @@ _log = get_logger(__name__)
 class Token(NamedTuple):
     token: str
     expires_in: int
-    read_only: bool
+    rights: Rights
 
 
 def hashed(key: str) -> str:
@@ -187,7 +188,7 @@ class Authenticator:
             raise Unauthenticated(_WRONG_KEY)
         expires_at = int(self.clock()) + seconds
         claims = {"ns": namespace, "key": found.name, "made": found.created_at_us, "exp": expires_at, "aud": RELEASE}
-        return Token(jwt.encode(claims, self.secret, algorithm="HS256"), seconds, found.read_only)
+        return Token(jwt.encode(claims, self.secret, algorithm="HS256"), seconds, found.rights)
 
     def cached(self, token: str) -> Caller | None:
         """Return the caller of a recently verified token, without blocking."""
@@ -245,7 +246,7 @@ class Authenticator:
             namespace=claims["ns"],
             key=credential.name,
             expires_at_us=credential.expires_at_us,
-            read_only=credential.read_only,
+            rights=credential.rights,
         )
         if credential.left_us is not None:
             seconds = min(seconds, credential.left_us / 1e6)

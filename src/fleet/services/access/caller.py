@@ -2,6 +2,9 @@
 
 from dataclasses import dataclass
 
+from fleet.model.access.actor import Actor
+from fleet.model.access.person import Person
+from fleet.model.access.rights import OWNER, VIEWER, Rights
 from fleet.model.errors import Forbidden
 from fleet.names import SYSTEM
 
@@ -16,16 +19,26 @@ class Caller:
     node_id: int | None = None
     node_release: str | None = None  # that of the node's previous call
     expires_at_us: int | None = None
-    read_only: bool = False
+    rights: Rights = OWNER
+    person: Person | None = None  # in place of a key
 
     @property
-    def by(self) -> str:
+    def read_only(self) -> bool:
+        return self.rights != OWNER
+
+    @property
+    def by(self) -> Actor:
         """The caller's name in audit events."""
-        return f"node:{self.node}" if self.node else f"{self.namespace}/{self.key}"
+        if self.node:
+            return Actor(f"node:{self.node}")
+        if self.person is not None:
+            return Actor(f"{self.namespace}/person:{self.person.name}")
+        return Actor(f"{self.namespace}/{self.key}")
 
     @property
     def is_admin(self) -> bool:
-        return self.namespace == SYSTEM
+        """Whether the caller reaches all namespaces and the nodes. A tag and the role `operator` never do."""
+        return self.namespace == SYSTEM and self.rights in {OWNER, VIEWER}
 
     @property
     def scope(self) -> str | None:

@@ -9,6 +9,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import namespace_keys
 from fleet.ledger.records.access.namespace_keys import KeySecret, KeyView
 from fleet.ledger.records.requests.idempotency import Keyed
+from fleet.model.access.rights import OWNER, Rights
 from fleet.model.errors import Conflict, NoSuch
 from fleet.model.expected_values import Values
 from fleet.model.input_errors import invalid
@@ -42,9 +43,9 @@ class KeyRing:
         namespaces.get(self.db, self.caller, self.namespace)
         return namespace_keys.listing(self.db, self.namespace, limit, after)
 
-    def create(self, name: str, seconds: int | None, retry_key: RetryKey | None, *, read_only: bool = False) -> NewKey:
+    def create(self, name: str, seconds: int | None, retry_key: RetryKey | None, *, rights: Rights = OWNER) -> NewKey:
         namespaces.get(self.db, self.caller, self.namespace)
-        store = partial(namespace_keys.create_key, read_only=read_only)
+        store = partial(namespace_keys.create_key, rights=rights)
         return self._issue(store, "namespace key", name, seconds, retry_key)
 
     def rotate(

@@ -17,6 +17,7 @@ from fleet.ledger.records import images, instances
 from fleet.ledger.records.access import namespace_keys
 from fleet.ledger.records.requests import waiting
 from fleet.ledger.records.task_state import tasks
+from fleet.model.access.rights import VIEWER
 from fleet.model.domains.domain import MigrationEndpoint
 from fleet.model.tasks.task import TaskKind
 from tests.support.ledger.fleet_setup import execute, rows
@@ -110,9 +111,9 @@ def check_keys(db: Database) -> None:
     listed = {key.name: key.read_only for key in namespace_keys.listing(db, "lab", 10)}
     assert listed == {"both": False, "reader": True, "was-both": True, "writer": False}
     secrets = namespace_keys.credentials(db, "lab", "reader")
-    assert [(secret.key_hash, secret.created_at_us, secret.selector, secret.read_only) for secret in secrets] == [
-        ("reading", 5, "ab", True),
-        ("former", 3, "ab", True),
+    assert [(secret.key_hash, secret.created_at_us, secret.selector, secret.rights) for secret in secrets] == [
+        ("reading", 5, "ab", VIEWER),
+        ("former", 3, "ab", VIEWER),
     ]
 
 

@@ -5,6 +5,7 @@ import pytest
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import namespace_keys, namespaces
 from fleet.ledger.records.access.namespace_keys import KeySecret
+from fleet.model.access.rights import OWNER, VIEWER
 from fleet.model.errors import Conflict
 from tests.support.ledger.fleet_setup import execute, rows
 
@@ -15,7 +16,8 @@ def _tenant(db: Database) -> None:
 
 
 def make(db: Database, name: str, *, read_only: bool) -> None:
-    assert namespace_keys.create_key(db, "tenant", name, KeySecret(f"hash of {name}"), read_only=read_only)
+    rights = VIEWER if read_only else OWNER
+    assert namespace_keys.create_key(db, "tenant", name, KeySecret(f"hash of {name}"), rights=rights)
 
 
 def listed(db: Database, limit: int = 10, after: str = "") -> list[tuple[str, bool]]:
@@ -58,7 +60,7 @@ def test_rotation_gives_neither_secret_more_rights(db: Database) -> None:
 
     namespace_keys.rotate_key(db, "tenant", "k", KeySecret("new"), grace_us=60_000_000, same_lifetime=False)
 
-    assert [credential.read_only for credential in namespace_keys.credentials(db, "tenant", "k")] == [True, True]
+    assert [credential.rights for credential in namespace_keys.credentials(db, "tenant", "k")] == [VIEWER, VIEWER]
 
 
 def test_read_only_keys_are_removed_after_their_expiry_and_with_their_namespace(db: Database) -> None:

@@ -20,6 +20,7 @@ from fleet.api.shakenfist.routes import router
 from fleet.config import load_settings
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import namespace_keys, namespaces
+from fleet.model.access.rights import VIEWER
 from fleet.services.access.authentication import Caller, hashed
 from fleet.services.operations.node import node_queries
 from tests.hypervisor.image_files import qcow2
@@ -247,7 +248,7 @@ def test_what_a_request_left_open_gets_a_default_only_where_the_client_needs_one
 def test_only_an_ordinary_key_reads_user_data_and_only_what_came_through_sf(api):
     made = api.create(user_data=USER_DATA)
     api.ok("POST", "/instances", NATIVE | {"user_data": "#!/bin/sh\necho hunter2"}, ONE)
-    reader = Caller(namespace="one", key="r", read_only=True)
+    reader = Caller(namespace="one", key="r", rights=VIEWER)
 
     assert api.ok("GET", "/sf/instances/native", by=ONE)["user_data"] is None
     paths = ["/sf/instances", *(f"/sf/instances/web{rest}" for rest in ("", "/metadata", "/events"))]
@@ -368,7 +369,7 @@ def test_every_route_keeps_the_access_rules(api):
         ("PUT", "/sf/auth/namespaces/{namespace}/keys"): {"key_name": "ci", "key": SECRET},
     }
     own_lists = {"/sf/instances": [], "/sf/auth/namespaces": ["two"]}
-    reader = Caller(namespace="system", key="r", read_only=True)
+    reader = Caller(namespace="system", key="r", rights=VIEWER)
     for method, template in ROUTES:
         path = re.sub(r"{(\w+)(:path)?}", lambda found: names.get(found[1], "x"), template)
         body = bodies.get((method, template))

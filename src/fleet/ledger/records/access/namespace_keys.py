@@ -16,6 +16,7 @@ from fleet.ledger.records.access import namespaces, revocations
 from fleet.ledger.records.access.revocations import AT_ONCE, Kind, Revocation
 from fleet.ledger.records.requests import idempotency
 from fleet.ledger.records.requests.idempotency import Keyed
+from fleet.model.access.rights import OWNER, Rights, Role
 from fleet.model.base.timestamps import iso
 from fleet.model.errors import Conflict
 from fleet.model.expected_values import Values, require_as_expected
@@ -25,7 +26,7 @@ EXPIRED_KEPT_SECONDS: Final = 7 * 86_400
 
 _NAMED = "namespace = :namespace AND name = :name"
 _SELECT = """
-    SELECT name, key_hash, read_only, suspended, created_at, expires_at, expires_at <= {now} AS expired,
+    SELECT name, key_hash, role, tag, suspended, created_at, expires_at, expires_at <= {now} AS expired,
         former_hash, former_created_at,
         CASE WHEN former_ends_at > {now} THEN former_ends_at END AS former_ends_at
     FROM namespace_keys
@@ -48,8 +49,8 @@ _EXPIRY = """
     ELSE {now} + :lifetime_us END
 """
 INSERT = Sql(f"""
-    INSERT INTO namespace_keys (namespace, name, key_hash, read_only, created_at, expires_at)
-    VALUES (:namespace, :name, :key_hash, :read_only, {{now}}, {_EXPIRY})
+    INSERT INTO namespace_keys (namespace, name, key_hash, role, tag, created_at, expires_at)
+    VALUES (:namespace, :name, :key_hash, :role, :tag, {{now}}, {_EXPIRY})
 """)
 ROTATE = Sql(f"""
     UPDATE namespace_keys SET key_hash = :key_hash, selector = :selector, created_at = {{now}},
@@ -68,7 +69,7 @@ REPLACE_KEY = Sql("""
 """)
 OTHER_USABLE_KEYS = Sql("""
     SELECT COUNT(*) FROM namespace_keys
-    WHERE namespace = :namespace AND name <> :name AND read_only = 0 AND suspended = 0
+    WHERE namespace = :namespace AND name <> :name AND role = 'owner' AND suspended = 0
         AND (expires_at IS NULL OR expires_at > {now})
 """)
 # Tombstones share the `config` table with the secrets, under names that no listing shows.
@@ -87,8 +88,13 @@ class KeyView:
     expires_at_us: int | None
     expired: bool = False
     former_ends_at_us: int | None = None
-    read_only: bool = False
+    role: str = Role.OWNER
+    tag: str | None = None
     suspended: bool = False
+
+    @property
+    def read_only(self) -> bool:
+        return self.role == Role.VIEWER
 
     @property
     def state(self) -> str:
@@ -116,7 +122,7 @@ class Credential(NamedTuple):
     left_us: int | None
     selector: str
     former: bool
-    read_only: bool = False
+    rights: Rights = OWNER
     suspended: bool = False  # it identifies its holder, but grants nothing
 
     def may_match(self, selector: str) -> bool:
@@ -137,7 +143,7 @@ def create_key(
     name: str,
     secret: KeySecret,
     *,
-    read_only: bool = False,
+    rights: Rights = OWNER,
     keyed: Keyed | None = None,
     by: str = "",
 ) -> KeyView | None:
@@ -151,7 +157,7 @@ def create_key(
         if LOCK.run(conn, where).first() is not None:
             advice = "rotate it for a new secret, or delete it first"
             raise Conflict(f"namespace {namespace} already has a key named {name}; {advice}", state="exists")
-        INSERT.run(conn, where | secret._asdict(), read_only=read_only)
+        INSERT.run(conn, where | secret._asdict(), role=rights.role.value, tag=rights.tag_text)
         return _record(conn, where, "key created", keyed, by)
 
     return db.unit(work, on_lost=lambda: _read_key_back(db, where, secret.key_hash))
@@ -237,7 +243,7 @@ def delete_key(
         if row is None:
             return False
         require_as_expected(expected, {"created_at": iso(row.created_at)})
-        is_usable = not (row.expired or row.read_only or row.suspended)
+        is_usable = row.role == Role.OWNER and not (row.expired or row.suspended)
         if keep_one and is_usable and not OTHER_USABLE_KEYS.run(conn, where).scalar_one():
             advice = "create another one first, without --read-only"
             raise Conflict(f"key {name} is the last usable one of namespace {namespace}; {advice}", state="last_key")
@@ -296,7 +302,7 @@ def _credentials_of(row: Any) -> list[Credential]:
         left_us=None if row.expires_at is None else row.expires_at - row.now,
         selector=row.selector,
         former=False,
-        read_only=bool(row.read_only),
+        rights=Rights.parse(row.role, row.tag),
         suspended=bool(row.suspended),
     )
     if row.former_ends_at is None or row.former_ends_at <= row.now:
@@ -340,6 +346,7 @@ def _key_view(namespace: str, row: Any) -> KeyView:
         expires_at_us=row.expires_at,
         expired=bool(row.expired),
         former_ends_at_us=row.former_ends_at,
-        read_only=bool(row.read_only),
+        role=row.role,
+        tag=row.tag,
         suspended=bool(row.suspended),
     )
