@@ -1,0 +1,16 @@
+"""Who asks for a new secret, and so learns it."""
+
+from typing import NamedTuple
+
+from fleet.model.access.person import Person
+
+
+class UsedSecret(NamedTuple):
+    """The secret with which a caller has logged in. Its time tells it from other secrets of keys with that name."""
+
+    namespace: str
+    key: str
+    created_at_us: int
+
+
+Maker = UsedSecret | Person
