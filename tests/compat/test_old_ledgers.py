@@ -88,7 +88,8 @@ CHANGED = {
 }
 """Patterns of responses that changed on purpose, such as bug fixes, each with its reason."""
 # A node call that only the workers of earlier releases made.
-REMOVED_ROUTES = {f"{method} /nodes/{{name}}/operations/{{uuid}}/snapshot/{{part}}" for method in ("GET", "PUT")}
+# Earlier releases listed these among a key's routes, although only nodes and control hosts can use them.
+INTERNAL_ROUTES = re.compile(r"\w+ (/nodes/\{name\}/(calls|operations)/|/images/copies/).*")
 OPEN_WORK = """
     SELECT kind FROM operations JOIN nodes ON nodes.id = node_id WHERE finished_at IS NULL AND backend = 'simulated'
         AND nodes.state <> 'missing'
@@ -201,7 +202,7 @@ def differences(old: Any, new: Any, at: str) -> Iterator[str]:
     if any(re.fullmatch(pattern, at) for pattern in CHANGED):
         return
     if at == "/auth/permissions routes":
-        yield from (f"{at}: {route} is gone" for route in old if route not in {*new, *REMOVED_ROUTES})
+        yield from (f"{at}: {route} is gone" for route in old if not (route in new or INTERNAL_ROUTES.fullmatch(route)))
     elif re.fullmatch(r"(/admin/snapshot nodes \d+|/nodes.* worker) features", at):
         if {name for name in old if name in set(Feature)} != set(new):  # the others described a release
             yield f"{at}: {old!r} became {new!r}"

@@ -19,6 +19,7 @@ from starlette.responses import JSONResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from fleet.api import allocator, openapi, problems
+from fleet.api.access import public_route, require_declared
 from fleet.api.batcher import Batcher
 from fleet.api.certificate import ServedCertificate
 from fleet.api.lane_threads import LaneThreads
@@ -202,10 +203,11 @@ def application(version: str) -> FastAPI:
     app.add_middleware(OverloadGuard, is_behind=partial(_is_behind, app))
     app.add_middleware(_Instrumentation)
     app.add_middleware(ShakenFistErrors)
-    app.add_route("/openapi.json", partial(_serve_document, app, anyio.CapacityLimiter(1)), include_in_schema=False)
+    app.routes.append(public_route("/openapi.json", partial(_serve_document, app, anyio.CapacityLimiter(1))))
     # include_router() would build every route again, in each worker process.
     app.routes.extend(route for module in _ROUTERS for route in module.router.routes)
     app.routes.extend(shakenfist.ROUTES)
+    require_declared(app.routes)
     return app
 
 

@@ -5,33 +5,34 @@ import hashlib
 import hmac
 import json
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from ipaddress import ip_address, ip_network
 from typing import Annotated, Any, Final
 from uuid import UUID
 
 from anyio.to_thread import run_sync
 from fastapi import Depends, Header, Path, Query, Request
-from fastapi.dependencies.models import Dependant
 from fastapi.security import HTTPAuthorizationCredentials, HTTPBearer
 from pydantic import Field, PlainValidator
 from starlette.requests import HTTPConnection
 
-from fleet.api import dry_run, read_only
+from fleet.api import dry_run
+from fleet.api.access import authorize
 from fleet.ledger.records import instances, short_ids
-from fleet.model.errors import AmbiguousName, DeletedInstance, Forbidden, NoSuch, Unauthenticated
+from fleet.model.access.permissions import Permission
+from fleet.model.errors import AmbiguousName, DeletedInstance, NoSuch, Unauthenticated
 from fleet.model.input_errors import invalid
 from fleet.model.request import is_name
 from fleet.model.spelling import nearest_but_siblings
-from fleet.services.access.authentication import INVALID_TOKEN, Authenticator, Caller, require_admin
+from fleet.services.access.authentication import INVALID_TOKEN, Authenticator, Caller
 from fleet.services.access.names import matches
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey
+from fleet.services.images import mirror
 
 TOKEN_CHARACTERS_MAX: Final = 2000
 SAME_NAME_SHOWN_MAX: Final = 10
 NAMES_COMPARED_MAX: Final = 1000
-NODES_ONLY: Final = "a node's token may only publish that node's sample, manage its operations and fetch images"
 NO_METRICS_TOKEN: Final = (
     "the metrics need the bearer token that METRICS_TOKEN sets on this control host, or an admin's from POST /auth"  # noqa: S105
 )
@@ -91,72 +92,61 @@ def last_untrusted_hop(peer: str, forwarded: Sequence[str], proxies: Sequence[st
 
 
 async def authenticate(request: HTTPConnection, token: str | None) -> Caller:
+    """Return the caller, who has the permission of the request's route."""
     if not token or len(token) > TOKEN_CHARACTERS_MAX:
         raise Unauthenticated(INVALID_TOKEN)
     auth: Authenticator = request.app.state.authenticator
     caller = auth.cached(token)
     if caller is None:
         caller = await run_sync(auth.verify, token, client_address(request))
-    if caller.read_only:
-        await read_only.require_access(request, caller)
+    await authorize(request, caller)
+    request.scope["caller"] = caller  # for TenantView
     return caller
 
 
 class _Authentication(HTTPBearer):
     """Returns the caller. It is the security scheme itself, because FastAPI is slow to solve a nested dependency."""
 
-    def __init__(self, *, accepts_nodes: bool) -> None:
-        super().__init__(scheme_name=_bearer.scheme_name, description=_BEARER_DESCRIPTION, auto_error=False)
-        self._accepts_nodes = accepts_nodes
-
     async def __call__(self, request: HTTPConnection) -> Caller:  # type: ignore[override]
         bearer = await super().__call__(request)
-        caller = await authenticate(request, None if bearer is None else bearer.credentials)
-        if self._accepts_nodes:
-            return caller
-        if caller.node:
-            raise Forbidden(NODES_ONLY)
-        request.scope["caller"] = caller  # for TenantView
-        return caller
+        return await authenticate(request, None if bearer is None else bearer.credentials)
 
 
-caller_of: Final = _Authentication(accepts_nodes=False)
+caller_of: Final = _Authentication(scheme_name=_bearer.scheme_name, description=_BEARER_DESCRIPTION, auto_error=False)
 
 ContextDep = Annotated[Context, Depends(_context)]
 AuthenticatorDep = Annotated[Authenticator, Depends(_authenticator)]
 CallerDep = Annotated[Caller, Depends(caller_of)]
-CallerOrNodeDep = Annotated[Caller, Depends(_Authentication(accepts_nodes=True))]
 
 
-async def _admin(caller: CallerDep) -> Caller:
-    require_admin(caller)
-    return caller
-
-
-async def _node_or_admin(request: Request, caller: CallerOrNodeDep) -> Caller:
-    """Accept the admin or a node. If the path names a node, accept no other node."""
-    if not caller.node:
-        require_admin(caller)
-    elif request.path_params.get("name", caller.node) != caller.node:
-        raise Forbidden(NODES_ONLY)
-    return caller
-
-
-async def require_scraper(request: Request, ctx: ContextDep, bearer: BearerDep) -> None:
+async def _require_scraper(request: Request, ctx: ContextDep, bearer: BearerDep) -> None:
     """`METRICS_TOKEN` is checked without the database, because a scrape must report the database's outage."""
     given = "" if bearer is None else bearer.credentials
     metrics_token = ctx.settings.metrics_token
     if metrics_token and hmac.compare_digest(given.encode(), metrics_token.encode()):
         return
     try:
-        caller = await authenticate(request, given)
+        await authenticate(request, given)
     except Unauthenticated:
         raise Unauthenticated(NO_METRICS_TOKEN) from None
-    require_admin(caller)
 
 
-def refuses_tenants(route: Dependant) -> bool:
-    return route.call in {_admin, _node_or_admin, require_scraper} or any(map(refuses_tenants, route.dependencies))
+async def _require_control_host(request: Request, auth: AuthenticatorDep, bearer: BearerDep) -> None:
+    expected = mirror.token_for(auth.secret, request.path_params["sha256"])
+    if bearer is None or not hmac.compare_digest(bearer.credentials.encode(), expected.encode()):
+        raise Unauthenticated("this path is for control hosts, which must all have the same AUTH_SECRET")
+
+
+_OTHER_CREDENTIALS: Final[Mapping[Permission, Callable[..., object] | None]] = {
+    Permission.PUBLIC: None,
+    Permission.READ_METRICS: _require_scraper,
+    Permission.MIRROR_IMAGES: _require_control_host,
+}
+
+
+def check_of(permission: Permission) -> Callable[..., object] | None:
+    """Return the dependency that refuses all who lack the permission."""
+    return _OTHER_CREDENTIALS.get(permission, caller_of)
 
 
 async def retry_key(request: Request, caller: CallerDep, idempotency_key: KeyHeader = None) -> RetryKey | None:
@@ -193,7 +183,7 @@ def resolve_instance(ctx: Context, caller: Caller, reference: UUID | str, namesp
     """
     if isinstance(reference, UUID):
         return str(reference)
-    scope = namespace if caller.is_admin else caller.namespace
+    scope = namespace if caller.scope is None else caller.scope
     db = ctx.database
     same = matches("instance", scope, lambda owner: instances.listing(db, owner, SAME_NAME_SHOWN_MAX, name=reference))
     if not same:
@@ -216,13 +206,11 @@ async def _instance_in_path(ctx: ContextDep, caller: CallerDep, uuid: Annotated[
 
 
 async def _instance_in_query(
-    ctx: ContextDep, caller: CallerOrNodeDep, instance: Annotated[InstanceReference | None, Query()] = None
+    ctx: ContextDep, caller: CallerDep, instance: Annotated[InstanceReference | None, Query()] = None
 ) -> str | None:
     return None if instance is None else await run_sync(resolve_instance, ctx, caller, instance)
 
 
-AdminDep = Annotated[Caller, Depends(_admin)]
-NodeOrAdminDep = Annotated[Caller, Depends(_node_or_admin)]
 RetryKeyDep = Annotated[RetryKey | None, Depends(retry_key)]
 InstancePath = Annotated[str, Depends(_instance_in_path)]
 InstanceQuery = Annotated[str | None, Depends(_instance_in_query)]

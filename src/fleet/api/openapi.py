@@ -6,8 +6,8 @@ from typing import Any
 from fastapi.routing import APIRoute
 from starlette.routing import BaseRoute
 
+from fleet.api.access import access_to
 from fleet.api.problems import Problem
-from fleet.api.read_only import access_to
 
 Schema = dict[str, Any]
 
@@ -16,7 +16,10 @@ def complete(document: Schema, routes: Sequence[BaseRoute]) -> None:
     _describe_problems(document)
     access = {route.operation_id: access_to(route.endpoint) for route in routes if isinstance(route, APIRoute)}
     for operation in _operations(document):
-        operation["x-read-only-key"] = access[operation["operationId"]]
+        permission, preview = access[operation["operationId"]]
+        operation["x-permission"] = permission
+        if preview is not None:
+            operation["x-dry-run-permission"] = preview
         for parameter in operation.get("parameters", ()):
             _title_alternatives(parameter["schema"])
     for schema in document["components"]["schemas"].values():

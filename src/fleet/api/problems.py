@@ -134,6 +134,7 @@ class Problem(BaseModel, extra="allow", defer_build=True):
     nearest: list[str] | None = Field(None, description="With an unknown name: similar ones; `detail` ends with them")
     deleted_uuid: str | None = Field(None, description="With an unknown name: the deleted instance that had it last")
     budget: str | None = Field(None, description="With `rate_limited` after failed authentications: which limit")
+    permission: str | None = Field(None, description="With `forbidden`: the permission that the caller lacks")
     read_only: bool | None = Field(None, description="With `forbidden`: true if a read-only key is the reason")
     remedies: list[RemedyAnswer] | None = None
     brief: BriefAnswer | None = None

@@ -21,6 +21,8 @@ from fastapi.routing import APIRoute
 from starlette.responses import Response
 
 from fleet.api import dry_run
+from fleet.api.access import access_to
+from fleet.api.dependencies import check_of
 from fleet.api.problems import BodyProblem, errors
 from fleet.model.input_errors import first_repeated
 
@@ -44,9 +46,15 @@ def make_router(tag: str, prefix: str = "") -> APIRouter:
 
 
 class StrictRoute(APIRoute):
-    """A route that reads the raw body itself must declare that as `requestBody` in its `openapi_extra`."""
+    """Checks the permission that its endpoint declares, whether or not the endpoint asks for the caller.
+
+    A route that reads the raw body itself must declare that as `requestBody` in its `openapi_extra`.
+    """
 
     def __init__(self, path: str, endpoint: Callable[..., Any], **options: Any) -> None:
+        check = check_of(access_to(endpoint).permission)
+        if check is not None:
+            options["dependencies"] = [Depends(check), *(options.get("dependencies") or ())]
         if dry_run.is_taken_by(endpoint):
             # As the first dependency, so that all others get its context.
             options["dependencies"] = [Depends(dry_run.choose_context), *(options.get("dependencies") or ())]
@@ -79,7 +87,10 @@ class StrictRoute(APIRoute):
 
 
 class BareRoute(StrictRoute):
-    """For a busy endpoint that takes only the request. Even without dependencies, FastAPI spends time solving them."""
+    """For a busy endpoint that takes only the request, and checks its permission itself.
+
+    Even without dependencies, FastAPI spends time solving them.
+    """
 
     def _lenient_handler(self) -> Handler:
         return self.endpoint

@@ -9,6 +9,7 @@ from starlette.datastructures import MutableHeaders
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from fleet.api.problems import CODE_IN_SCOPE
+from fleet.model.access.permissions import Permission
 from fleet.services.scheduling import redaction
 from fleet.services.scheduling.redaction import View
 
@@ -66,7 +67,7 @@ def describes_placements(path: str) -> bool:
 async def _view_for(scope: Scope, status: int) -> View | None:
     """Return None if the caller may see the whole response."""
     caller = scope.get("caller")
-    if caller is None or caller.is_admin:
+    if caller is None or caller.may(Permission.SEE_NODES):
         return None
     path = scope["route"].path  # the template, because a key or an instance may be called `events`
     may_place = scope["method"] == "POST" or path == "/instances/{uuid}/disks/{name}"

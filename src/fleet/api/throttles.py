@@ -11,6 +11,7 @@ from anyio import CapacityLimiter, Semaphore
 from anyio.to_thread import run_sync
 from starlette.responses import Response
 
+from fleet.model.access.permissions import Permission
 from fleet.model.errors import RateLimited
 from fleet.queue.pace import Pace
 from fleet.services.access.authentication import Caller
@@ -114,7 +115,7 @@ class AttachedConsoles:
     def hold(self, caller: Caller) -> Iterator[None]:
         if self._by_namespace[caller.namespace] >= self._of_namespace_max:
             raise RateLimited(f"the namespace has {self._of_namespace_max} {self._counted}, which is the limit")
-        if self._by_namespace.total() >= CONSOLES_MAX and not caller.is_admin:
+        if self._by_namespace.total() >= CONSOLES_MAX and not caller.may(Permission.EXCEED_LIMITS):
             raise RateLimited(f"this API process has {CONSOLES_MAX} {self._counted}, which is the limit")
         self._by_namespace[caller.namespace] += 1
         try:

@@ -200,8 +200,8 @@ def test_permissions_omit_exactly_the_forbidden_routes(two: Two, admin: As) -> N
 def test_admin_verbs_are_forbidden_before_anything_is_looked_up(two: Two) -> None:
     answers = [two.owner.call(method, path, {"bogus": 1}) for method, path in ADMIN_VERBS]
 
-    documents = {str(assert_problem(answer, 403, "forbidden")) for answer in answers}
-    assert len(documents) == 1
+    problems = [assert_problem(answer, 403, "forbidden") for answer in answers]
+    assert len({str(problem) for problem in problems}) == len({problem["permission"] for problem in problems})
 
 
 @pytest.mark.parametrize(

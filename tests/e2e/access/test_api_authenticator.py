@@ -246,7 +246,7 @@ def test_admin_key_file_is_made_once_and_kept(database: Database, tmp_path: Path
     assert path.stat().st_mode & 0o777 == 0o600
     authenticator = watched(database, clock)
     token = authenticator.login("system", key, HERE).token
-    assert authenticator.verify(token, HERE).is_admin
+    assert authenticator.verify(token, HERE).scope is None
 
 
 def test_each_machine_may_have_key_file_of_its_own(database: Database, tmp_path: Path, clock: Clock) -> None:

@@ -13,7 +13,6 @@ import pytest
 from fastapi.routing import APIRoute, APIWebSocketRoute
 from starlette.testclient import WebSocketDenialResponse
 
-from fleet.api.dependencies import CallerDep
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.control_plane import cluster_config
 from tests.hypervisor.image_files import raw, serving
@@ -26,7 +25,7 @@ USER_DATA = f"password: {SECRET}\n"  # without `#cloud-config` it causes a warni
 ENCODED = b64encode(USER_DATA.encode()).decode()
 ABSENT = "00000000-0000-4000-8000-000000000000"
 SMALL = {"cpus": 1, "memory_mb": 64, "disk_gb": 1}
-# These two patterns say what is expected without looking at the marks of the routes.
+# These two patterns say what is expected without looking at the permissions of the routes.
 WITHHELD = re.compile(r"/console|/screenshot|/definition|/snapshots/.*/(disk|files)|/images/files/|/snapshot/variables")
 ONLY_COMPUTES = re.compile(r"POST (/sf)?/auth|POST /placements/explain|POST /admin/ledger/verify")
 QUERIES = {"/placements/capacity": "?cpus=1&memory_mb=64"}
@@ -176,18 +175,6 @@ def test_websockets_are_refused(site: KeyHolders) -> None:
         ):
             pass
         assert (refused.value.status_code, refused.value.json()["read_only"]) == (403, True)
-
-
-def test_route_without_a_mark_is_closed(site: KeyHolders, monkeypatch: pytest.MonkeyPatch) -> None:
-    def unmarked(caller: CallerDep) -> str:
-        return caller.by
-
-    router = site.admin.client.app.router
-    monkeypatch.setattr(router, "routes", [*router.routes])
-    router.add_api_route("/unmarked", unmarked)
-
-    assert site.admin.get("/unmarked").status_code == 200
-    assert_problem(site.reader("system", "unmarked").get("/unmarked"), 403, "forbidden")
 
 
 def test_dry_runs_are_answered_and_store_nothing(site: KeyHolders) -> None:

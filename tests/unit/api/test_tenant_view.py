@@ -7,14 +7,16 @@ import httpx
 import pytest
 from fastapi import FastAPI, Request
 
+from fleet.api.access import access_to
 from fleet.api.app import application
-from fleet.api.dependencies import refuses_tenants
 from fleet.api.routers.events import RenderedEvent
 from fleet.api.shakenfist.routes import router as shakenfist
 from fleet.api.tenant_view import VIEWS, TenantView, describes_placements
 from fleet.cli.commands import placement
 from fleet.cli.monitoring.event_text import print_events
 from fleet.cli.printing.output import Output, OutputFormat
+from fleet.model.access.permissions import TABLE
+from fleet.services.access.caller import Caller
 from fleet.services.scheduling import redaction
 
 
@@ -26,7 +28,7 @@ def test_a_key_may_be_named_like_a_redacted_route(name: str) -> None:
 
     @app.delete("/keys/{name}", status_code=204)
     def delete(request: Request, name: str) -> None:
-        request.scope["caller"] = SimpleNamespace(is_admin=False)
+        request.scope["caller"] = Caller(namespace="acme")
 
     client = httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://test")
     assert asyncio.run(client.delete(f"/keys/{name}")).status_code == 204
@@ -57,8 +59,9 @@ def test_the_facts_decide_what_a_summary_shows(facts, shown: str) -> None:
 
 def test_every_route_that_describes_placements_to_tenants_has_a_view() -> None:
     routes = [route for route in (*application("test").routes, *shakenfist.routes) if describes_placements(route.path)]
+    of_tenants = [route for route in routes if not TABLE[access_to(route.endpoint).permission].needs_system]
 
-    assert {route.path for route in routes if not refuses_tenants(route.dependant)} == set(VIEWS)
+    assert {route.path for route in of_tenants} == set(VIEWS)
 
 
 NEW = {"runner_up": "secret"}

@@ -8,13 +8,13 @@ from fastapi import Path, Query
 from pydantic import AfterValidator, Field, field_validator
 from starlette.responses import Response
 
-from fleet.api.dependencies import AdminDep, ContextDep
+from fleet.api.access import needs
+from fleet.api.dependencies import CallerDep, ContextDep
 from fleet.api.dry_run import takes_dry_run
 from fleet.api.expected_body import NOTHING_EXPECTED, ExpectedBody
 from fleet.api.hardware_schemas import ResourceSum
 from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors
-from fleet.api.read_only import reads_only
 from fleet.api.routers.claims import ClaimAnswer, claims_page
 from fleet.api.routers.events import EventAnswer, EventSearch
 from fleet.api.routers.nodes import NodeAnswer, NodePool, node_answer
@@ -32,6 +32,7 @@ from fleet.api.schemas import (
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.records import short_ids
 from fleet.ledger.records.history import audit_names
+from fleet.model.access.permissions import Permission
 from fleet.model.body_problems import StrictModel
 from fleet.model.config.config_groups import CLUSTER_GROUPS
 from fleet.model.custom_resources import is_custom
@@ -288,8 +289,8 @@ KeyPath = Annotated[str, AfterValidator(_key_name), Path(max_length=64)]
 
 
 @router.get("/resources", operation_id="cluster_resources", response_model=ResourcesAnswer)
-@reads_only
-def resources(ctx: ContextDep, caller: AdminDep, *, verify: bool = False) -> Response:
+@needs(Permission.READ_CLUSTER)
+def resources(ctx: ContextDep, *, verify: bool = False) -> Response:
     """Show free capacity per node and for the cluster, as placement computes it, and the ledger's health.
 
     `drift` is from the reconciler's last verification. With `verify`, the request verifies the ledger itself.
@@ -302,8 +303,8 @@ def resources(ctx: ContextDep, caller: AdminDep, *, verify: bool = False) -> Res
 
 
 @router.get("/overview", operation_id="cluster_overview")
-@reads_only
-def show_overview(ctx: ContextDep, caller: AdminDep) -> OverviewAnswer:
+@needs(Permission.READ_CLUSTER)
+def show_overview(ctx: ContextDep) -> OverviewAnswer:
     """Show sums over all nodes, and the six nodes that most need attention. The cost does not grow with the fleet."""
     found = overview.read(ctx.database)
     return OverviewAnswer.of(
@@ -318,57 +319,58 @@ def show_overview(ctx: ContextDep, caller: AdminDep) -> OverviewAnswer:
 
 
 @router.get("/cluster-capacity", operation_id="cluster_capacity")
-@reads_only
-def cluster_capacity(ctx: ContextDep, caller: AdminDep) -> ClusterCapacityAnswer:
+@needs(Permission.READ_CLUSTER)
+def cluster_capacity(ctx: ContextDep) -> ClusterCapacityAnswer:
     """Show the cluster's total, claimed and remaining capacity."""
     return ClusterCapacityAnswer.of(views.cluster_capacity(ctx.database))
 
 
 @router.get("/claims", operation_id="cluster_claims")
-@reads_only
-def list_claims(ctx: ContextDep, caller: AdminDep, paging: PagingQuery) -> Page[ClaimAnswer]:
+@needs(Permission.READ_CLUSTER)
+def list_claims(ctx: ContextDep, caller: CallerDep, paging: PagingQuery) -> Page[ClaimAnswer]:
     """List the claims of all namespaces, including deleted namespaces, newest first."""
     return claims_page(ctx, caller, None, paging)
 
 
 @router.get("/snapshot", operation_id="cluster_export", response_model=Anything)
-@reads_only
-def cluster_view(ctx: ContextDep, caller: AdminDep) -> Response:
+@needs(Permission.READ_CLUSTER)
+def cluster_view(ctx: ContextDep) -> Response:
     """Export everything that a decision can see, in the format of `fleet decide`."""
     return json_response(with_instances(ctx.database, ctx.views.export()).to_json())
 
 
 @router.post("/ledger/verify", operation_id="ledger_verify", response_model=Anything)
-@reads_only
-def verify_ledger(ctx: ContextDep, caller: AdminDep) -> Response:
+@needs(Permission.READ_CLUSTER)
+def verify_ledger(ctx: ContextDep) -> Response:
     """Recompute every counter from the charges; list differences and nodes over their limit. Changes nothing."""
     return json_response(asdict(verify(ctx.database)))
 
 
 @router.get("/config", operation_id="config_list")
-@reads_only
-def list_config(ctx: ContextDep, caller: AdminDep) -> Page[ConfigAnswer]:
+@needs(Permission.READ_CLUSTER)
+def list_config(ctx: ContextDep) -> Page[ConfigAnswer]:
     """List the cluster-wide keys."""
     return Page(items=[ConfigAnswer.of(entry) for entry in cluster_config.listing(ctx.database)], next_cursor=None)
 
 
 @router.get("/config-groups", operation_id="config_group_list")
-@reads_only
-def list_config_groups(caller: AdminDep) -> Page[ConfigGroupAnswer]:
+@needs(Permission.READ_CLUSTER)
+def list_config_groups() -> Page[ConfigGroupAnswer]:
     """List the subjects of the cluster-wide keys."""
     return Page(items=[ConfigGroupAnswer.of(group) for group in CLUSTER_GROUPS], next_cursor=None)
 
 
 @router.get("/config/{key}", operation_id="config_show")
-@reads_only
-def show_config(ctx: ContextDep, caller: AdminDep, key: KeyPath) -> ConfigAnswer:
+@needs(Permission.READ_CLUSTER)
+def show_config(ctx: ContextDep, key: KeyPath) -> ConfigAnswer:
     """Show a cluster-wide key. For a node-local key, the error says where to set it."""
     return ConfigAnswer.of(cluster_config.get(ctx.database, key))
 
 
 @router.put("/config/{key}", operation_id="config_set", responses=errors(409))
+@needs(Permission.MANAGE_CLUSTER)
 @takes_dry_run
-def put_config(ctx: ContextDep, caller: AdminDep, key: KeyPath, body: ConfigBody) -> ConfigAnswer:
+def put_config(ctx: ContextDep, caller: CallerDep, key: KeyPath, body: ConfigBody) -> ConfigAnswer:
     """Set a key. This process uses it at once, all others within `SCHEDULER_CACHE_TIMEOUT` seconds."""
     entry = cluster_config.put(
         ctx.database,
@@ -386,9 +388,10 @@ def put_config(ctx: ContextDep, caller: AdminDep, key: KeyPath, body: ConfigBody
 
 
 @router.delete("/config/{key}", operation_id="config_reset", responses=errors(409))
+@needs(Permission.MANAGE_CLUSTER)
 @takes_dry_run
 def reset_config(
-    ctx: ContextDep, caller: AdminDep, key: KeyPath, body: ExpectedBody = NOTHING_EXPECTED
+    ctx: ContextDep, caller: CallerDep, key: KeyPath, body: ExpectedBody = NOTHING_EXPECTED
 ) -> ConfigAnswer:
     """Reset a key to its default."""
     entry = cluster_config.reset(
@@ -402,8 +405,8 @@ def reset_config(
 
 
 @router.get("/events", operation_id="cluster_events")
-@reads_only
-def list_events(ctx: ContextDep, caller: AdminDep, search: Annotated[AuditSearch, Query()]) -> Page[AuditEventAnswer]:
+@needs(Permission.READ_CLUSTER)
+def list_events(ctx: ContextDep, search: Annotated[AuditSearch, Query()]) -> Page[AuditEventAnswer]:
     """Search the cluster's audit trail. A page may be short or empty and still have a `next_cursor`."""
     if search.object_type == "claim" and search.object_id:
         search.object_id = short_ids.whole_id(ctx.database, "claim", search.object_id) or search.object_id

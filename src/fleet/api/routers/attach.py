@@ -11,13 +11,15 @@ from fastapi import APIRouter, WebSocket, WebSocketDisconnect
 from fastapi.security.utils import get_authorization_scheme_param
 
 from fleet.api import problems
+from fleet.api.access import needs
 from fleet.api.console_relay import ConsoleRelay, ScreenPauses
-from fleet.api.dependencies import NODES_ONLY, authenticate, client_address, resolve_instance, uuid_or_name
+from fleet.api.dependencies import authenticate, client_address, resolve_instance, uuid_or_name
 from fleet.api.metrics import PROBLEMS
 from fleet.api.routers.instances import visible_instance
 from fleet.api.throttles import AttachedConsoles, ConsoleThreads, OpeningPace
 from fleet.ledger.records.instances import InstanceView
-from fleet.model.errors import FleetError, Forbidden, NoSuch
+from fleet.model.access.permissions import Permission
+from fleet.model.errors import FleetError, NoSuch
 from fleet.queue.console import SessionKind
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
@@ -35,11 +37,13 @@ _log = get_logger(__name__)
 
 
 @router.websocket("/instances/{uuid}/console")
+@needs(Permission.USE_CONSOLES)
 async def attach_console(websocket: WebSocket, uuid: str) -> None:
     await _answer(websocket, uuid, SessionKind.SERIAL)
 
 
 @router.websocket("/instances/{uuid}/screen")
+@needs(Permission.USE_CONSOLES)
 async def open_screen(websocket: WebSocket, uuid: str) -> None:
     await _answer(websocket, uuid, SessionKind.SCREEN)
 
@@ -85,8 +89,6 @@ async def _serve(websocket: WebSocket, reference: str, kind: SessionKind, subpro
     consoles: AttachedConsoles = state.open_screens if is_screen else state.attached_consoles
     token = _token_of(websocket)
     caller = await authenticate(websocket, token)
-    if caller.node:
-        raise Forbidden(NODES_ONLY)
     with consoles.hold(caller):  # it bounds the openings that wait, and so their pause
         await anyio.sleep(pace.pause_seconds(caller.namespace))
         async with threads.lookups.hold(caller.namespace):

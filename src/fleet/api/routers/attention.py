@@ -3,11 +3,12 @@
 from fastapi import Request
 from pydantic import Field
 
+from fleet.api.access import needs
 from fleet.api.dependencies import CallerDep, ContextDep
-from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp
 from fleet.ledger.records.control_plane import leases, reconcilers
+from fleet.model.access.permissions import Permission
 from fleet.model.conditions.condition import ObjectType, Severity
 from fleet.services.conditions import listing, of_servers
 from fleet.services.monitoring import attention, expiring
@@ -34,7 +35,7 @@ class AttentionAnswer(ResponseModel):
 
 
 @router.get("", operation_id="attention_show")
-@reads_only
+@needs(Permission.READ_GUESTS)
 def show_attention(request: Request, ctx: ContextDep, caller: CallerDep) -> AttentionAnswer:
     """Show what needs attention: all conditions. A tenant sees its own."""
     served = expiring.of_api(ctx.settings.node_name, request.app.state.certificate_expiry())

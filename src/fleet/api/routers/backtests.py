@@ -5,15 +5,16 @@ from typing import Any
 from pydantic import BaseModel, Field
 from starlette.responses import Response
 
-from fleet.api.dependencies import AdminDep, ContextDep
+from fleet.api.access import needs
+from fleet.api.dependencies import CallerDep, ContextDep
 from fleet.api.dry_run import takes_dry_run
 from fleet.api.id_paths import IdPath, resolve_id
 from fleet.api.problems import errors
-from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp
 from fleet.ledger.records.history import backtests
 from fleet.ledger.records.history.backtests import BacktestState
+from fleet.model.access.permissions import Permission
 from fleet.model.scheduling.backtest import BacktestRequest
 from fleet.services.backtest import jobs
 
@@ -73,9 +74,10 @@ class BacktestList(BaseModel):
 
 
 @router.post("", operation_id="backtest_start", status_code=202, response_model=BacktestAnswer, responses=errors(409))
+@needs(Permission.MANAGE_CLUSTER)
 @takes_dry_run
 def start_backtest(
-    ctx: ContextDep, caller: AdminDep, body: BacktestRequest, response: Response
+    ctx: ContextDep, caller: CallerDep, body: BacktestRequest, response: Response
 ) -> BacktestAnswer | Response:
     """Start to place the past requests again in a model. Poll until `state` is not `running`. One runs at a time."""
     if ctx.database.is_dry_run:
@@ -87,20 +89,21 @@ def start_backtest(
 
 
 @router.get("", operation_id="backtest_list")
-@reads_only
-def list_backtests(ctx: ContextDep, _caller: AdminDep) -> BacktestList:
+@needs(Permission.READ_CLUSTER)
+def list_backtests(ctx: ContextDep) -> BacktestList:
     """List the back-tests, newest first. The last 20 are kept."""
     return BacktestList(items=[BacktestAnswer.of(backtest) for backtest in backtests.newest(ctx.database)])
 
 
 @router.get("/{uuid}", operation_id="backtest_show", responses=errors(404))
-@reads_only
-def show_backtest(ctx: ContextDep, _caller: AdminDep, uuid: IdPath) -> BacktestAnswer:
+@needs(Permission.READ_CLUSTER)
+def show_backtest(ctx: ContextDep, uuid: IdPath) -> BacktestAnswer:
     """Show the progress of a back-test, or its report."""
     return BacktestAnswer.of(jobs.get(ctx.database, resolve_id(ctx, "backtest", uuid)))
 
 
 @router.post("/{uuid}/cancel", operation_id="backtest_cancel", responses=errors(404))
-def cancel_backtest(ctx: ContextDep, caller: AdminDep, uuid: IdPath) -> BacktestAnswer:
+@needs(Permission.MANAGE_CLUSTER)
+def cancel_backtest(ctx: ContextDep, caller: CallerDep, uuid: IdPath) -> BacktestAnswer:
     """End a running back-test. One that has ended stays as it is."""
     return BacktestAnswer.of(jobs.cancel(ctx.database, caller, resolve_id(ctx, "backtest", uuid)))

@@ -5,12 +5,13 @@ from typing import Annotated
 from fastapi import Path
 from pydantic import Field
 
-from fleet.api.dependencies import AdminDep, ContextDep
+from fleet.api.access import needs
+from fleet.api.dependencies import CallerDep, ContextDep
 from fleet.api.problems import errors
-from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, source
 from fleet.ledger.nodes import blocks
+from fleet.model.access.permissions import Permission
 from fleet.model.body_problems import StrictModel
 from fleet.model.fencing.blocks import BlockState
 from fleet.model.input_errors import invalid
@@ -41,15 +42,16 @@ class LiftBody(StrictModel):
 
 
 @router.get("", operation_id="block_list")
-@reads_only
-def list_blocks(ctx: ContextDep, caller: AdminDep) -> BlocksAnswer:
+@needs(Permission.READ_CLUSTER)
+def list_blocks(ctx: ContextDep) -> BlocksAnswer:
     """List the nodes that fleet keeps on Ceph's blocklist, also removed nodes."""
     return BlocksAnswer(items=[BlockAnswer.of(block) for block in blocks.current(ctx.database)])
 
 
 @router.post("/{name}/lift", operation_id="block_lift", status_code=202, responses=errors(404, 409))
+@needs(Permission.MANAGE_CLUSTER)
 def lift_block(
-    ctx: ContextDep, caller: AdminDep, name: Annotated[str, Path(pattern="^[!-~]{1,63}$")], body: LiftBody
+    ctx: ContextDep, caller: CallerDep, name: Annotated[str, Path(pattern="^[!-~]{1,63}$")], body: LiftBody
 ) -> BlockAnswer:
     """Have the reconciler take a removed node off Ceph's blocklist."""
     if not body.fenced:

@@ -6,11 +6,13 @@ from fastapi import Path
 from pydantic import Field
 from starlette.responses import Response
 
+from fleet.api.access import needs
 from fleet.api.dependencies import CallerDep, ContextDep, InstancePath
 from fleet.api.dry_run import takes_dry_run
 from fleet.api.expected_body import NOTHING_EXPECTED, ExpectedBody
 from fleet.api.routers.instances import OPERATION, accepted_response
 from fleet.api.routing import make_router
+from fleet.model.access.permissions import Permission
 from fleet.model.body_problems import StrictModel
 from fleet.model.expected_values import Expected
 from fleet.model.request import Name
@@ -30,6 +32,7 @@ class InsertBody(StrictModel):
 
 
 @router.put("/{uuid}/cdroms/{drive}", operation_id="instance_cdrom_insert", **OPERATION)
+@needs(Permission.CHANGE_DRIVES)
 @takes_dry_run
 def insert(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, drive: DrivePath, body: InsertBody) -> Response:
     """Put an ISO into a drive, in place of its CD-ROM. A sleeping guest wakes for this.
@@ -41,6 +44,7 @@ def insert(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, drive: DriveP
 
 
 @router.delete("/{uuid}/cdroms/{drive}", operation_id="instance_cdrom_eject", **OPERATION)
+@needs(Permission.CHANGE_DRIVES)
 @takes_dry_run
 def eject(
     ctx: ContextDep, caller: CallerDep, uuid: InstancePath, drive: DrivePath, body: ExpectedBody = NOTHING_EXPECTED

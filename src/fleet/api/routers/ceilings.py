@@ -6,13 +6,14 @@ from anyio import sleep
 from anyio.to_thread import run_sync
 from pydantic import Field
 
-from fleet.api.dependencies import AdminDep, CallerDep, ContextDep
+from fleet.api.access import needs
+from fleet.api.dependencies import CallerDep, ContextDep
 from fleet.api.dry_run import takes_dry_run
 from fleet.api.problems import errors
-from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel
 from fleet.ledger.records.access import ceilings
+from fleet.model.access.permissions import Permission
 from fleet.model.body_problems import StrictModel
 from fleet.model.expected_values import Expected
 from fleet.model.rate_limits import DiskIops, DiskRate, NetworkRate
@@ -42,7 +43,7 @@ class CeilingsAnswer(ResponseModel):
 
 
 @router.get("/{namespace}/ceilings", operation_id="ceilings_show", responses=errors(404))
-@reads_only
+@needs(Permission.READ_NAMESPACE)
 def show_ceilings(ctx: ContextDep, caller: CallerDep, namespace: Name) -> CeilingsAnswer:
     """Show the rate limits that a namespace's new guests get, unless they ask for less. A tenant can read its own."""
     namespaces.get(ctx.database, caller, namespace)
@@ -50,8 +51,9 @@ def show_ceilings(ctx: ContextDep, caller: CallerDep, namespace: Name) -> Ceilin
 
 
 @router.patch("/{namespace}/ceilings", operation_id="ceilings_update", responses=errors(404))
+@needs(Permission.MANAGE_CLUSTER)
 @takes_dry_run
-async def update_ceilings(ctx: ContextDep, caller: AdminDep, namespace: Name, body: CeilingsBody) -> CeilingsAnswer:
+async def update_ceilings(ctx: ContextDep, caller: CallerDep, namespace: Name, body: CeilingsBody) -> CeilingsAnswer:
     """Change the ceilings for all creates after the response. Existing instances keep their limits. Admin only."""
 
     def change() -> CeilingsAnswer:

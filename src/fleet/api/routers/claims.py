@@ -5,16 +5,17 @@ from typing import Annotated, Literal
 from pydantic import Field
 from starlette.responses import Response
 
-from fleet.api.dependencies import AdminDep, ContextDep, RetryKeyDep
+from fleet.api.access import needs
+from fleet.api.dependencies import CallerDep, ContextDep, RetryKeyDep
 from fleet.api.dry_run import takes_dry_run
 from fleet.api.expected_body import NOTHING_EXPECTED, ExpectedBody
 from fleet.api.paging import Page, Paging, PagingQuery
 from fleet.api.problems import errors
-from fleet.api.read_only import reads_only
 from fleet.api.routers.events import EventAnswer, EventQuery
 from fleet.api.routing import make_router
 from fleet.api.schemas import Lifetime, ResponseModel, Timestamp, source
 from fleet.ledger.claims.claim_grants import NEVER, ClaimLifetime
+from fleet.model.access.permissions import Permission
 from fleet.model.body_problems import StrictModel
 from fleet.model.capacity.resources import AMOUNT_MAX, Amounts
 from fleet.model.custom_resources import LimitChanges
@@ -84,16 +85,17 @@ def claims_page(ctx: Context, caller: Caller, namespace: str | None, paging: Pag
 
 
 @router.get("", operation_id="claim_list", responses=errors(404))
-@reads_only
-def list_claims(ctx: ContextDep, caller: AdminDep, namespace: str, paging: PagingQuery) -> Page[ClaimAnswer]:
+@needs(Permission.READ_CLUSTER)
+def list_claims(ctx: ContextDep, caller: CallerDep, namespace: str, paging: PagingQuery) -> Page[ClaimAnswer]:
     """List a namespace's active and expired claims, newest first. The namespace may be deleted."""
     return claims_page(ctx, caller, namespace, paging)
 
 
 @router.post("", operation_id="claim_create", status_code=201, responses=errors(404, 409, 422, 507))
+@needs(Permission.MANAGE_CLUSTER)
 @takes_dry_run
 def create_claim(
-    ctx: ContextDep, caller: AdminDep, namespace: str, body: ClaimBody, retry_key: RetryKeyDep, response: Response
+    ctx: ContextDep, caller: CallerDep, namespace: str, body: ClaimBody, retry_key: RetryKeyDep, response: Response
 ) -> ClaimAnswer:
     """Reserve capacity for a namespace. Its existing instances count against the claim from then on."""
     limits = Amounts(body.limit_cpus, body.limit_memory_mb, body.limit_disk_gb)
@@ -114,15 +116,16 @@ def create_claim(
 
 
 @router.get("/{uuid}", operation_id="claim_show", responses=errors(404))
-@reads_only
-def show_claim(ctx: ContextDep, caller: AdminDep, namespace: str, uuid: str) -> ClaimAnswer:
+@needs(Permission.READ_CLUSTER)
+def show_claim(ctx: ContextDep, caller: CallerDep, namespace: str, uuid: str) -> ClaimAnswer:
     """Show a claim."""
     return ClaimAnswer.of(claims.get(ctx.database, caller, namespace, uuid))
 
 
 @router.put("/{uuid}", operation_id="claim_update", responses=errors(404, 409, 507))
+@needs(Permission.MANAGE_CLUSTER)
 @takes_dry_run
-def update_claim(ctx: ContextDep, caller: AdminDep, namespace: str, uuid: str, body: ClaimFields) -> ClaimAnswer:
+def update_claim(ctx: ContextDep, caller: CallerDep, namespace: str, uuid: str, body: ClaimFields) -> ClaimAnswer:
     """Grow, shrink or extend an active claim."""
     given = body.model_dump(exclude_unset=True, exclude={"expected"})
     limits = {name.removeprefix("limit_"): value for name, value in given.items()}
@@ -138,17 +141,20 @@ def update_claim(ctx: ContextDep, caller: AdminDep, namespace: str, uuid: str, b
 
 
 @router.delete("/{uuid}", operation_id="claim_delete", responses=errors(404, 409))
+@needs(Permission.MANAGE_CLUSTER)
 @takes_dry_run
 def delete_claim(
-    ctx: ContextDep, caller: AdminDep, namespace: str, uuid: str, body: ExpectedBody = NOTHING_EXPECTED
+    ctx: ContextDep, caller: CallerDep, namespace: str, uuid: str, body: ExpectedBody = NOTHING_EXPECTED
 ) -> ClaimAnswer:
     """Delete a claim and release its capacity at once. Returns the claim as it was."""
     return ClaimAnswer.of(claims.delete(ctx.database, caller, namespace, uuid, expected=body.expected))
 
 
 @router.get("/{uuid}/events", operation_id="claim_events", responses=errors(404))
-@reads_only
-def claim_events(ctx: ContextDep, caller: AdminDep, namespace: str, uuid: str, search: EventQuery) -> Page[EventAnswer]:
+@needs(Permission.READ_CLUSTER)
+def claim_events(
+    ctx: ContextDep, caller: CallerDep, namespace: str, uuid: str, search: EventQuery
+) -> Page[EventAnswer]:
     """List a claim's events, also after its deletion."""
     uuid = claims.uuid_for_events(ctx.database, caller, namespace, uuid)
     return search.stored(ctx, EventAnswer, object_type="claim", object_id=uuid)

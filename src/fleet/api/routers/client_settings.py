@@ -2,10 +2,10 @@
 
 from pydantic import Field
 
-from fleet.api.dependencies import CallerDep
-from fleet.api.read_only import reads_only
+from fleet.api.access import needs
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel
+from fleet.model.access.permissions import Permission
 
 router = make_router("instances", "/client-settings")
 
@@ -15,7 +15,7 @@ class ClientSettingsAnswer(ResponseModel):
 
 
 @router.get("", operation_id="client_settings_show")
-@reads_only
-def show_client_settings(caller: CallerDep) -> ClientSettingsAnswer:
+@needs(Permission.READ_BASICS)
+def show_client_settings() -> ClientSettingsAnswer:
     """Show how a client should behave. Tenants can read this too."""
     return ClientSettingsAnswer(confirm_data_loss=True)

@@ -7,16 +7,17 @@ from anyio.to_thread import run_sync
 from fastapi import Request
 from starlette.responses import Response
 
+from fleet.api.access import needs
 from fleet.api.dependencies import CallerDep, ContextDep, InstancePath, RetryKeyDep
 from fleet.api.disk_schemas import AddDiskBody, DiskChangeAnswer, MoveDiskBody, UpdateDiskBody
 from fleet.api.dry_run import takes_dry_run
 from fleet.api.expected_body import NOTHING_EXPECTED, ExpectedBody
 from fleet.api.problems import errors
-from fleet.api.read_only import has_dry_run
 from fleet.api.routers.instances import POLL_SECONDS, refusal_response, sees_nodes
 from fleet.api.routing import make_router
 from fleet.api.schemas import json_response
 from fleet.api.throttles import CpuThrottle
+from fleet.model.access.permissions import Permission
 from fleet.model.errors import Forbidden
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
@@ -45,7 +46,7 @@ AT_ONCE: Final[dict[int | str, Any]] = {
 @router.post(
     "/{uuid}/disks", operation_id="instance_disk_add", responses=AT_ONCE | errors(404, 409, 422, 507), **ACCEPTED
 )
-@has_dry_run
+@needs(Permission.MANAGE_GUESTS, has_preview=True)
 async def add_disk(
     request: Request, ctx: ContextDep, caller: CallerDep, uuid: InstancePath, key: RetryKeyDep, body: AddDiskBody
 ) -> Response:
@@ -69,7 +70,7 @@ async def add_disk(
 @router.patch(
     "/{uuid}/disks/{name}", operation_id="instance_disk_update", responses=AT_ONCE | errors(404, 409, 507), **ACCEPTED
 )
-@has_dry_run
+@needs(Permission.MANAGE_GUESTS, has_preview=True)
 async def update_disk(
     request: Request, ctx: ContextDep, caller: CallerDep, uuid: InstancePath, name: str, body: UpdateDiskBody
 ) -> Response:
@@ -86,7 +87,7 @@ async def update_disk(
     responses=AT_ONCE | errors(404, 409, 507),
     **ACCEPTED,
 )
-@has_dry_run
+@needs(Permission.MANAGE_GUESTS, has_preview=True)
 async def move_disk(
     request: Request, ctx: ContextDep, caller: CallerDep, uuid: InstancePath, name: str, body: MoveDiskBody
 ) -> Response:
@@ -94,7 +95,7 @@ async def move_disk(
 
     Both pools are charged until the move has ended. A sleeping guest is restored first.
     """
-    if body.assume_current and caller.scope is not None:
+    if body.assume_current and not caller.may(Permission.WAIVE_SAFEGUARDS):
         raise Forbidden("only the admin can say which copy of a disk is current")
 
     def respond() -> Response:
@@ -116,6 +117,7 @@ async def move_disk(
 
 
 @router.delete("/{uuid}/disks/{name}", operation_id="instance_disk_remove", responses=errors(404, 409, 422), **ACCEPTED)
+@needs(Permission.MANAGE_GUESTS)
 @takes_dry_run
 def remove_disk(
     ctx: ContextDep,

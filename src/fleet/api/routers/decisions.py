@@ -7,17 +7,18 @@ from fastapi import Request
 from pydantic import Field
 from starlette.responses import Response
 
-from fleet.api.dependencies import AdminDep, CallerDep, ContextDep, InstanceQuery
+from fleet.api.access import needs
+from fleet.api.dependencies import CallerDep, ContextDep, InstanceQuery
 from fleet.api.id_paths import IdPath, resolve_id
 from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors
-from fleet.api.read_only import reads_only
 from fleet.api.routers.events import RenderedEvent
 from fleet.api.routers.placements import DecisionAnswer
 from fleet.api.routing import make_router
 from fleet.api.schemas import Anything, ResponseModel, Timestamp, json_response
 from fleet.api.throttles import CpuThrottle
 from fleet.ledger.records.history.decisions import DecisionRow, listing
+from fleet.model.access.permissions import Permission
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.explaining import decisions, timeline
@@ -44,7 +45,7 @@ def _visible(ctx: Context, caller: Caller, uuid: IdPath) -> DecisionRow:
 
 
 @router.get("", operation_id="decision_list")
-@reads_only
+@needs(Permission.READ_NAMESPACE)
 def list_decisions(
     ctx: ContextDep, caller: CallerDep, paging: PagingQuery, instance: InstanceQuery, outcome: Outcome | None = None
 ) -> Page[DecisionLine]:
@@ -61,7 +62,7 @@ def list_decisions(
 
 
 @router.get("/{uuid}", operation_id="decision_show", response_model=DecisionAnswer, responses=errors(404))
-@reads_only
+@needs(Permission.READ_NAMESPACE)
 async def show_decision(request: Request, ctx: ContextDep, caller: CallerDep, uuid: IdPath) -> Response:
     """Show a decision: stages, reasons, ranking, seed and admission attempts."""
     row = await run_sync(_visible, ctx, caller, uuid)
@@ -79,7 +80,7 @@ async def show_decision(request: Request, ctx: ContextDep, caller: CallerDep, uu
 
 
 @router.get("/{uuid}/events", operation_id="decision_events", responses=errors(404))
-@reads_only
+@needs(Permission.READ_NAMESPACE)
 def decision_events(ctx: ContextDep, caller: CallerDep, uuid: IdPath) -> Page[RenderedEvent]:
     """List a decision's schedule events on one page, oldest first."""
     row = _visible(ctx, caller, uuid)
@@ -89,7 +90,7 @@ def decision_events(ctx: ContextDep, caller: CallerDep, uuid: IdPath) -> Page[Re
 
 
 @router.get("/{uuid}/inputs", operation_id="decision_inputs", response_model=Anything, responses=errors(404))
-@reads_only
-def decision_inputs(ctx: ContextDep, caller: AdminDep, uuid: IdPath) -> Response:
+@needs(Permission.READ_CLUSTER)
+def decision_inputs(ctx: ContextDep, caller: CallerDep, uuid: IdPath) -> Response:
     """Export a decision's cluster view, request and seed for `fleet decide`. Admin only."""
     return json_response(decisions.saved_inputs(ctx.database, _visible(ctx, caller, uuid)))

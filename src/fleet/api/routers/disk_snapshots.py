@@ -15,6 +15,7 @@ from fastapi import Path, Query, Request
 from pydantic import AfterValidator, Field
 from starlette.responses import Response
 
+from fleet.api.access import needs
 from fleet.api.dependencies import (
     CallerDep,
     ContextDep,
@@ -27,7 +28,6 @@ from fleet.api.dry_run import takes_dry_run
 from fleet.api.instance_schemas import AcceptedAnswer
 from fleet.api.paging import Page, Paging
 from fleet.api.problems import errors
-from fleet.api.read_only import reads_only
 from fleet.api.routers.instances import refusal_response, sees_nodes
 from fleet.api.routing import make_router
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, source
@@ -35,6 +35,7 @@ from fleet.api.snapshot_streams import BINARY, FILE_CONTENT, FileId, RangeCount,
 from fleet.disk_stream import increment_mark
 from fleet.ledger.records.instance_queries import identities
 from fleet.ledger.records.snapshots import disk_snapshots, snapshot_holds
+from fleet.model.access.permissions import Permission
 from fleet.model.body_problems import StrictModel
 from fleet.model.data_disks import DATA_DISKS_MAX, NAME_PATTERN
 from fleet.model.disks import ROOT
@@ -250,6 +251,7 @@ def _instances_meant(ctx: Context, caller: Caller, reference: UUID | str, scope:
 @router.post(
     "/instances/{uuid}/snapshots", operation_id="snapshot_create", status_code=202, responses=errors(404, 409, 422)
 )
+@needs(Permission.TAKE_SNAPSHOTS)
 @takes_dry_run
 async def take(
     ctx: ContextDep,
@@ -274,6 +276,7 @@ async def take(
     response_model_exclude_defaults=True,
     responses=errors(404, 409, 507),
 )
+@needs(Permission.MANAGE_GUESTS)
 @takes_dry_run
 def restore(
     ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: RestoreBody, response: Response
@@ -289,7 +292,7 @@ def restore(
 
 
 @router.get("/snapshots", operation_id="snapshot_list")
-@reads_only
+@needs(Permission.READ_GUESTS)
 def list_snapshots(
     ctx: ContextDep, caller: CallerDep, query: Annotated[SnapshotSearch, Query()]
 ) -> Page[SnapshotAnswer]:
@@ -305,7 +308,7 @@ def list_snapshots(
 
 
 @router.get("/snapshots/{snapshot}", operation_id="snapshot_show", responses=errors(404, 409))
-@reads_only
+@needs(Permission.READ_GUESTS)
 def show_snapshot(
     ctx: ContextDep, caller: CallerDep, snapshot: Reference, namespace: InNamespace = None
 ) -> SnapshotAnswer:
@@ -318,6 +321,7 @@ def show_snapshot(
 @router.post(
     "/snapshots/{snapshot}/verify", operation_id="snapshot_verify", status_code=202, responses=errors(404, 409)
 )
+@needs(Permission.MANAGE_SNAPSHOTS)
 @takes_dry_run
 async def verify_snapshot(
     ctx: ContextDep, caller: CallerDep, request: Request, snapshot: Reference, namespace: InNamespace = None
@@ -337,6 +341,7 @@ async def verify_snapshot(
     response_class=Response,
     responses=errors(404, 409),
 )
+@needs(Permission.MANAGE_SNAPSHOTS)
 @takes_dry_run
 async def delete_snapshot(
     ctx: ContextDep, caller: CallerDep, snapshot: Reference, namespace: InNamespace = None
@@ -352,6 +357,7 @@ async def delete_snapshot(
     response_class=Response,
     responses={200: FILE_CONTENT, **errors(404, 409)},
 )
+@needs(Permission.READ_GUEST_DATA)
 async def export_snapshot(
     ctx: ContextDep, caller: CallerDep, snapshot: Reference, namespace: InNamespace = None, disk: HeldDiskName = ROOT
 ) -> Response:
@@ -374,6 +380,7 @@ async def export_snapshot(
 
 
 @router.get("/snapshots/{snapshot}/files", operation_id="snapshot_files", responses=errors(404, 409))
+@needs(Permission.READ_GUEST_DATA)
 def list_files(
     ctx: ContextDep, caller: CallerDep, snapshot: Reference, namespace: InNamespace = None, disk: HeldDiskName = ROOT
 ) -> DiskFilesAnswer:
@@ -389,6 +396,7 @@ def list_files(
     response_class=Response,
     responses={200: FILE_CONTENT, **errors(404, 409)},
 )
+@needs(Permission.READ_GUEST_DATA)
 async def read_file(
     *,
     ctx: ContextDep,

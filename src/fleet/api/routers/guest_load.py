@@ -9,15 +9,16 @@ from fastapi import Query, Request
 from pydantic import Field
 from starlette.responses import Response
 
+from fleet.api.access import needs
 from fleet.api.dependencies import CallerDep, ContextDep, InstancePath
 from fleet.api.problems import errors
-from fleet.api.read_only import reads_only
 from fleet.api.routers.instances import sees_nodes, visible_instance
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp, json_response
 from fleet.api.throttles import ConsoleThreads, CpuThrottle
 from fleet.ledger.nodes import loads, node_registry
 from fleet.ledger.records.instance_queries.instance_search import UUID_FILTERS_MAX
+from fleet.model.access.permissions import Permission
 from fleet.model.errors import Forbidden
 from fleet.model.request import Name
 from fleet.services.inventory import nodes
@@ -64,7 +65,7 @@ class TopAnswer(ResponseModel):
 
 
 @router.get("/instances/{uuid}/load", operation_id="instance_load", responses=errors(404, 409))
-@reads_only
+@needs(Permission.READ_GUESTS)
 async def instance_load(request: Request, ctx: ContextDep, caller: CallerDep, uuid: InstancePath) -> GuestHistoryAnswer:
     """Fetch a guest's load over the last hour and day from its node, and from those that it has migrated from."""
     threads: ConsoleThreads = request.app.state.console_threads
@@ -79,7 +80,7 @@ async def instance_load(request: Request, ctx: ContextDep, caller: CallerDep, uu
 
 
 @router.get("/top", operation_id="instance_top", response_model=TopAnswer, responses=errors(404))
-@reads_only
+@needs(Permission.READ_GUESTS)
 async def top(
     request: Request,
     ctx: ContextDep,
@@ -98,7 +99,7 @@ async def top(
         names_nodes = sees_nodes(ctx, caller)
         if node is not None and not names_nodes:
             raise Forbidden("this cluster hides its nodes from tenants; leave the node out")
-        if node is not None and caller.is_admin and node_registry.get(db, node) is None:
+        if node is not None and caller.may(Permission.SEE_NODES) and node_registry.get(db, node) is None:
             raise nodes.no_such(db, node)
         max_age_seconds = ctx.configuration().node_metrics_max_age_seconds
         uuids = {str(one) for one in uuid or ()}

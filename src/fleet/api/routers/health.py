@@ -1,16 +1,17 @@
 """`/healthz` and `/readyz`, which need no login, and `/metrics`."""
 
-from fastapi import Depends, Request
+from fastapi import Request
 from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4
 from pydantic import BaseModel
 from starlette.responses import PlainTextResponse, Response
 
-from fleet.api.dependencies import ContextDep, require_scraper
+from fleet.api.access import needs
+from fleet.api.dependencies import ContextDep
 from fleet.api.metrics import exposition
-from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import response_in_parts
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.permissions import Permission
 from fleet.services.base.configuration import strategy_problem
 
 router = make_router("health")
@@ -22,7 +23,7 @@ class HealthAnswer(BaseModel, extra="allow"):
 
 @router.head("/healthz", include_in_schema=False)
 @router.get("/healthz", operation_id="healthz")
-@reads_only
+@needs(Permission.PUBLIC)
 async def healthz(ctx: ContextDep) -> HealthAnswer:
     """Check that the process serves. Its dependencies are not checked. HEAD works too."""
     return HealthAnswer(status="ok", version=ctx.version)
@@ -30,7 +31,7 @@ async def healthz(ctx: ContextDep) -> HealthAnswer:
 
 @router.head("/readyz", include_in_schema=False)
 @router.get("/readyz", operation_id="readyz")
-@reads_only
+@needs(Permission.PUBLIC)
 def readyz(ctx: ContextDep) -> HealthAnswer:
     """Check that the database answers, and that no write has just failed for its full disk. HEAD works too.
 
@@ -43,10 +44,8 @@ def readyz(ctx: ContextDep) -> HealthAnswer:
     return HealthAnswer(status="ok", database="ok", placement_strategy=problem or "ok")
 
 
-@router.get(
-    "/metrics", operation_id="metrics", response_class=PlainTextResponse, dependencies=[Depends(require_scraper)]
-)
-@reads_only
+@router.get("/metrics", operation_id="metrics", response_class=PlainTextResponse)
+@needs(Permission.READ_METRICS)
 def metrics(request: Request) -> Response:
     """Return the Prometheus metrics. For the admin, or with `METRICS_TOKEN` as the bearer token."""
     state = request.app.state

@@ -1,7 +1,6 @@
 """`/images`. All namespaces can list images, the admin adds and removes them, and nodes download them."""
 
 import asyncio
-import hmac
 import re
 from collections.abc import AsyncIterator, Sequence
 from io import FileIO
@@ -10,18 +9,16 @@ from urllib.parse import urlsplit
 
 from anyio import CapacityLimiter
 from anyio.to_thread import run_sync
-from fastapi import Depends, Path
+from fastapi import Path
 from pydantic import AfterValidator, Field, model_validator
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response, StreamingResponse
 
+from fleet.api.access import needs
 from fleet.api.dependencies import (
-    AdminDep,
     AuthenticatorDep,
-    BearerDep,
     CallerDep,
     ContextDep,
-    NodeOrAdminDep,
     RetryKeyDep,
 )
 from fleet.api.dry_run import takes_dry_run
@@ -30,13 +27,13 @@ from fleet.api.overload import release_place
 from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors, problem
 from fleet.api.protocol import UPLOAD
-from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, json_response, source
 from fleet.ledger.records import images as ledger
+from fleet.model.access.permissions import Permission
 from fleet.model.body_problems import StrictModel
 from fleet.model.capacity.resources import AMOUNT_MAX
-from fleet.model.errors import Conflict, FleetError, NoSuch, Unauthenticated
+from fleet.model.errors import Conflict, FleetError, NoSuch
 from fleet.model.image import Firmware, Image, ImageFormat, without_queries
 from fleet.model.input_errors import invalid
 from fleet.model.request import Arch, Name
@@ -133,7 +130,7 @@ class FileAnswer(ResponseModel):
 
 def _answer(ctx: Context, caller: Caller, image: Image, warnings: Sequence[str] = ()) -> ImageAnswer:
     answer = ImageAnswer.of(image, has_copy=copies.has_copy(ctx, image), warnings=list(warnings))
-    if caller.read_only or not caller.is_admin:  # the query of a signed URL gives access to the file
+    if not caller.may(Permission.SEE_SIGNED_URLS):  # the query of a signed URL gives access to the file
         answer.url = answer.url and without_queries(answer.url)
         answer.initrd_url = answer.initrd_url and without_queries(answer.initrd_url)
     return answer
@@ -150,7 +147,7 @@ async def clean_periodically(ctx: Context) -> None:
 
 
 @router.get("", operation_id="image_list")
-@reads_only
+@needs(Permission.READ_BASICS)
 def list_images(ctx: ContextDep, caller: CallerDep, paging: PagingQuery) -> Page[ImageAnswer]:
     """List images by name."""
     found = ledger.listing(ctx.database, paging.limit + 1, paging.last_name())
@@ -158,10 +155,11 @@ def list_images(ctx: ContextDep, caller: CallerDep, paging: PagingQuery) -> Page
 
 
 @router.post("", operation_id="image_add", status_code=201, response_model=ImageAnswer, responses=errors(409, 422))
+@needs(Permission.MANAGE_CLUSTER)
 @takes_dry_run
 async def add_image(
     ctx: ContextDep,
-    caller: AdminDep,
+    caller: CallerDep,
     auth: AuthenticatorDep,
     body: ImageBody,
     retry_key: RetryKeyDep,
@@ -192,16 +190,17 @@ async def add_image(
 
 
 @router.get("/{name}", operation_id="image_show", responses=errors(404))
-@reads_only
+@needs(Permission.READ_BASICS)
 def show_image(ctx: ContextDep, caller: CallerDep, name: Name) -> ImageAnswer:
     """Show an image."""
     return _answer(ctx, caller, registry.get(ctx, name))
 
 
 @router.delete("/{name}", operation_id="image_remove", responses=errors(404, 409))
+@needs(Permission.MANAGE_CLUSTER)
 @takes_dry_run
 def remove_image(
-    ctx: ContextDep, caller: AdminDep, auth: AuthenticatorDep, name: Name, body: ExpectedBody = NOTHING_EXPECTED
+    ctx: ContextDep, caller: CallerDep, auth: AuthenticatorDep, name: Name, body: ExpectedBody = NOTHING_EXPECTED
 ) -> ImageAnswer:
     """Remove an image. Its name is free at once; its files stay while an instance uses them.
 
@@ -219,7 +218,8 @@ def remove_image(
     responses=errors(409),
     openapi_extra={"requestBody": {"required": True, **_FILE}},
 )
-async def upload_file(request: Request, ctx: ContextDep, caller: AdminDep, sha256: DigestPath) -> FileAnswer:
+@needs(Permission.MANAGE_CLUSTER)
+async def upload_file(request: Request, ctx: ContextDep, sha256: DigestPath) -> FileAnswer:
     """Upload a file for `POST /images`. Until then it is a leftover. An upload can be repeated.
 
     The file of an image that was added by URL becomes the API's copy at once.
@@ -234,7 +234,8 @@ async def upload_file(request: Request, ctx: ContextDep, caller: AdminDep, sha25
 
 
 @router.put("/copies/{sha256}", include_in_schema=False, openapi_extra={"requestBody": {"required": True}})
-async def receive_copy(request: Request, ctx: ContextDep, caller: NodeOrAdminDep, sha256: DigestPath) -> Response:
+@needs(Permission.MANAGE_NODE_WORK)
+async def receive_copy(request: Request, ctx: ContextDep, caller: CallerDep, sha256: DigestPath) -> Response:
     """Take the file of an image that was added by URL from a node's cache. Internal, like the node calls."""
     request.scope[UPLOAD] = True
     store = ImageStore(ctx.settings.blobs_path)
@@ -276,26 +277,21 @@ async def _receive(request: Request, store: ImageStore, sha256: str, declared_by
 
 @router.head("/files/{sha256}", operation_id="image_file_check", responses=errors(404))
 @router.get("/files/{sha256}", operation_id="image_file_download", responses={200: _FILE, 206: _FILE, **errors(404)})
-async def fetch_file(request: Request, ctx: ContextDep, caller: NodeOrAdminDep, sha256: DigestPath) -> Response:
+@needs(Permission.MANAGE_NODE_WORK)
+async def fetch_file(request: Request, ctx: ContextDep, sha256: DigestPath) -> Response:
     """Download an uploaded file, or a `Range` of it. For the admin and for nodes."""
     return _file_response(request, ctx, sha256)
 
 
-async def _require_control_host(request: Request, auth: AuthenticatorDep, bearer: BearerDep) -> None:
-    expected = mirror.token_for(auth.secret, request.path_params["sha256"])
-    if bearer is None or not hmac.compare_digest(bearer.credentials.encode(), expected.encode()):
-        raise Unauthenticated("this path is for control hosts, which must all have the same AUTH_SECRET")
-
-
-@router.api_route(
-    "/copies/{sha256}", methods=["GET", "HEAD"], include_in_schema=False, dependencies=[Depends(_require_control_host)]
-)
+@router.api_route("/copies/{sha256}", methods=["GET", "HEAD"], include_in_schema=False)
+@needs(Permission.MIRROR_IMAGES)
 async def send_copy(request: Request, ctx: ContextDep, sha256: DigestPath) -> Response:
     """Give a file to another control host."""
     return _file_response(request, ctx, sha256)
 
 
-@router.post("/copies/{sha256}", include_in_schema=False, dependencies=[Depends(_require_control_host)])
+@router.post("/copies/{sha256}", include_in_schema=False)
+@needs(Permission.MIRROR_IMAGES)
 def wake_mirror(ctx: ContextDep, sha256: DigestPath) -> Response:
     """Learn from a control host that an image with this file was added or removed."""
     ImageStore(ctx.settings.blobs_path).mark_outdated()

@@ -12,15 +12,16 @@ from fastapi import Request
 from pydantic import Field
 from starlette.responses import Response
 
+from fleet.api.access import needs
 from fleet.api.dependencies import CallerDep, ContextDep, RetryKeyDep
 from fleet.api.problems import errors
-from fleet.api.read_only import has_dry_run
 from fleet.api.routers.instances import refusal_response, sees_nodes, waives_backup
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, ShownState, json_response
 from fleet.api.throttles import CpuThrottle
 from fleet.ledger.records.requests.group_turns import TURN_SECONDS
 from fleet.ledger.records.snapshots import unsaved_guests
+from fleet.model.access.permissions import Permission
 from fleet.model.errors import GroupInProgress
 from fleet.model.instances.instance_group import GroupRequest
 from fleet.placement.explain.brief import brief_of
@@ -60,7 +61,7 @@ class GroupAnswer(ResponseModel):
     response_model=GroupAnswer,
     responses={200: {"model": GroupAnswer, "description": "A dry run that fits"}, **errors(404, 409, 422, 507)},
 )
-@has_dry_run
+@needs(Permission.MANAGE_GUESTS, has_preview=True)
 async def create(
     request: Request, ctx: ContextDep, caller: CallerDep, key: RetryKeyDep, body: GroupRequest
 ) -> Response:
@@ -117,5 +118,7 @@ def _refused(ctx: Context, caller: Caller, body: GroupRequest, refusal: Refusal)
     if refusal.remedies:
         extra["remedies"] = [remedy.as_dict() for remedy in refusal.remedies()]
     pin = body.instance.placement.node
-    nearest = misspellings.of_refusal(ctx, refusal.code, [pin], body.instance.image, is_admin=caller.is_admin)
+    nearest = misspellings.of_refusal(
+        ctx, refusal.code, [pin], body.instance.image, is_admin=caller.may(Permission.SEE_NODES)
+    )
     return refusal_response(ctx, replace(refusal, extra=extra, decision=None, remedies=None), nearest=nearest)

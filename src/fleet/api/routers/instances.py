@@ -9,6 +9,7 @@ from anyio.to_thread import run_sync
 from fastapi import Query, Request
 from starlette.responses import Response
 
+from fleet.api.access import needs
 from fleet.api.create_route import CreateRoute
 from fleet.api.dependencies import KEY_PARAMETER, CallerDep, ContextDep, InstancePath, RetryKeyDep, retry_key
 from fleet.api.dry_run import takes_dry_run
@@ -29,7 +30,6 @@ from fleet.api.instance_schemas import (
 )
 from fleet.api.paging import Page
 from fleet.api.problems import errors, problem
-from fleet.api.read_only import has_dry_run, reads_only
 from fleet.api.resize_schemas import ResizeAnswer, ResizeBody
 from fleet.api.routers.events import EventQuery, TimelineAnswer
 from fleet.api.routers.rebalance import room_answer
@@ -42,6 +42,7 @@ from fleet.ledger.records.instance_queries.instance_search import Position
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.snapshots import unsaved_guests
 from fleet.ledger.records.task_state import tasks
+from fleet.model.access.permissions import Permission
 from fleet.model.errors import Forbidden, NoSuch
 from fleet.model.expected_values import require_unchanged
 from fleet.model.instances.guest_warnings import guest_warnings, is_quick_to_check
@@ -103,15 +104,16 @@ def visible_instance(ctx: Context, caller: Caller, uuid: str) -> InstanceView:
 
 
 def require_right_to_identity(caller: Caller, body: InstanceRequest) -> None:
-    if body.fixed_addresses and not caller.is_admin:
+    if body.fixed_addresses and not caller.may(Permission.CHOOSE_ADDRESSES):
         raise Forbidden("only the admin can name addresses, because namespaces can share a network")
-    if body.virtual_hardware.smbios_uuid and not caller.is_admin:
+    if body.virtual_hardware.smbios_uuid and not caller.may(Permission.CHOOSE_ADDRESSES):
         raise Forbidden("only the admin can name an SMBIOS UUID, because other programs know a machine by it")
 
 
 def waives_backup(caller: Caller, namespace: str, body: InstanceRequest) -> bool:
     """Whether the admin takes a tenant's new guest out of the backups."""
-    return body.snapshot_policy is PolicyUse.OFF and caller.is_admin and namespace != caller.namespace
+    is_foreign = namespace != caller.namespace
+    return body.snapshot_policy is PolicyUse.OFF and is_foreign and caller.may(Permission.WAIVE_SAFEGUARDS)
 
 
 def refusal_response(
@@ -144,8 +146,11 @@ def refusal_response(
 
 
 def _refused_create(ctx: Context, caller: Caller, namespace: str, body: InstanceRequest, refusal: Refusal) -> Response:
-    room = partial(room_answer, ctx, namespace, body) if caller.is_admin and not body.make_room else dict
-    nearest = misspellings.of_refusal(ctx, refusal.code, [body.placement.node], body.image, is_admin=caller.is_admin)
+    offers_room = caller.may(Permission.CHOOSE_NODES) and not body.make_room
+    room = partial(room_answer, ctx, namespace, body) if offers_room else dict
+    nearest = misspellings.of_refusal(
+        ctx, refusal.code, [body.placement.node], body.image, is_admin=caller.may(Permission.SEE_NODES)
+    )
     return refusal_response(ctx, refusal, room, nearest)
 
 
@@ -154,7 +159,7 @@ def _with_warnings(content: dict[str, Any], warnings: Sequence[str]) -> dict[str
 
 
 def sees_nodes(ctx: Context, caller: Caller) -> bool:
-    return caller.is_admin or ctx.configuration().show_nodes_to_tenants
+    return caller.may(Permission.SEE_NODES) or ctx.configuration().show_nodes_to_tenants
 
 
 def _answers(ctx: Context, caller: Caller, views: list[InstanceView]) -> list[InstanceAnswer]:
@@ -173,6 +178,7 @@ def accepted_response(result: object) -> Response:
     return json_response(content, 202, {"Location": f"/operations/{answer.operation_id}"})
 
 
+@needs(Permission.MANAGE_GUESTS)
 @takes_dry_run
 async def create(request: Request, ctx: ContextDep, caller: CallerDep, body: InstanceRequest) -> Response:
     """Choose a node and reserve capacity on it. The node's worker then creates the guest, unless it is external."""
@@ -182,7 +188,7 @@ async def create(request: Request, ctx: ContextDep, caller: CallerDep, body: Ins
     namespace = caller.namespace
     if body.namespace not in {None, namespace}:
         namespace = await run_sync(namespaces.target, ctx.database, caller, body.namespace)
-    if body.make_room and not caller.is_admin:
+    if body.make_room and not caller.may(Permission.CHOOSE_NODES):
         raise Forbidden("only the admin can make room, because that moves the instances of other namespaces")
     if body.make_room:
         created = await run_sync(make_room.create, ctx, namespace, body, key, caller.by)
@@ -231,7 +237,7 @@ router.add_api_route(
 
 
 @router.get("", operation_id="instance_list")
-@reads_only
+@needs(Permission.READ_GUESTS)
 def list_instances(
     ctx: ContextDep, caller: CallerDep, query: Annotated[InstanceSearch, Query()]
 ) -> Page[InstanceAnswer]:
@@ -245,7 +251,7 @@ def list_instances(
 
 
 @router.get("/{uuid}", operation_id="instance_show", responses=errors(404, 409))
-@reads_only
+@needs(Permission.READ_GUESTS)
 def show_instance(ctx: ContextDep, caller: CallerDep, uuid: InstancePath) -> InstanceAnswer:
     """Show an instance, with the actions that it accepts now. A guest that only its node knows gets 409."""
     try:
@@ -259,7 +265,7 @@ def show_instance(ctx: ContextDep, caller: CallerDep, uuid: InstancePath) -> Ins
 
 
 @router.patch("/{uuid}", operation_id="instance_update", response_model=UpdatedAnswer, responses=errors(404, 409))
-@has_dry_run
+@needs(Permission.MANAGE_GUESTS, has_preview=True)
 def update(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: InstanceUpdate) -> Response:
     """Change an instance's name, tags, metadata, constraints, protection, restart policy, interfaces or rate limits.
 
@@ -273,6 +279,7 @@ def update(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: Instanc
 
 
 @router.delete("/{uuid}", operation_id="instance_delete", **OPERATION)
+@needs(Permission.MANAGE_GUESTS)
 @takes_dry_run
 def delete(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, *, delete_disks: bool = False) -> Response:
     """Delete an instance. Its capacity is released when the guest is gone, or at once if it is external or lost.
@@ -284,7 +291,7 @@ def delete(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, *, delete_dis
 
 
 @router.get("/{uuid}/events", operation_id="instance_events", responses=errors(404))
-@reads_only
+@needs(Permission.READ_GUESTS)
 def instance_events(
     ctx: ContextDep, caller: CallerDep, uuid: InstancePath, search: EventQuery, *, stages: bool = True
 ) -> Page[TimelineAnswer]:
@@ -298,7 +305,7 @@ def instance_events(
 
 
 @router.get("/{uuid}/why", operation_id="instance_why", response_model=WhyAnswer, responses=errors(404))
-@reads_only
+@needs(Permission.READ_NAMESPACE)
 def instance_why(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, expected: Name | None = None) -> Response:
     """Explain how affinity affected the placement, and why the instance is not on the node `expected`."""
     hide_nodes = not sees_nodes(ctx, caller)
@@ -306,12 +313,15 @@ def instance_why(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, expecte
 
 
 @router.post("/{uuid}/start", operation_id="instance_start", **OPERATION)
+@needs(Permission.CHANGE_POWER)
 @takes_dry_run
 def start(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: StartBody = FROM_DISK) -> Response:
     """Start an instance, restore a sleeping one, or resume a paused one. Does nothing if it is running or starting.
 
     The body is optional.
     """
+    if body.new_tpm:  # it gives up the guest's secrets for good
+        caller.require(Permission.MANAGE_GUESTS)
     from_cdrom = body.boot == "cdrom"
     return accepted_response(
         change_power(
@@ -321,6 +331,7 @@ def start(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: StartBod
 
 
 @router.post("/{uuid}/stop", operation_id="instance_stop", **OPERATION)
+@needs(Permission.CHANGE_POWER)
 @takes_dry_run
 def stop(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: StopBody = GRACEFUL) -> Response:
     """Ask the guest to shut down; after its timeout, the stop fails. It keeps its capacity. The body is optional."""
@@ -337,6 +348,7 @@ def stop(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: StopBody 
 
 
 @router.post("/{uuid}/reboot", operation_id="instance_reboot", **OPERATION)
+@needs(Permission.CHANGE_POWER)
 @takes_dry_run
 def reboot(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: RebootBody = SOFT) -> Response:
     """Restart the guest. A stopped instance is refused. The body is optional."""
@@ -350,6 +362,7 @@ def reboot(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: RebootB
     response_model=CreatedAnswer,
     responses=errors(404, 409, 422, 507),
 )
+@needs(Permission.MANAGE_GUESTS)
 @takes_dry_run
 def fork_instance(
     ctx: ContextDep,
@@ -359,7 +372,7 @@ def fork_instance(
     body: ForkBody = UNNAMED,
 ) -> Response:
     """Create an instance on the same node from a copy of this one's disks. The body is optional."""
-    if body.force and not caller.is_admin:
+    if body.force and not caller.may(Permission.EXCEED_LIMITS):
         raise Forbidden("only the admin can force a fork")
     request = fork_request(visible_instance(ctx, caller, uuid), body.name)
     created = fork(ctx, uuid, request, force=body.force, retry_key=key, by=caller.by)
@@ -376,6 +389,7 @@ def fork_instance(
     response_model=ResizeAnswer,
     responses={200: {"model": ResizeAnswer, "description": "Nothing is left to do"}, **errors(404, 409, 507)},
 )
+@needs(Permission.MANAGE_GUESTS)
 @takes_dry_run
 async def resize(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: ResizeBody) -> Response:
     """Resize an instance on its node, or migrate it if the increase does not fit there.
@@ -429,6 +443,7 @@ async def resize(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: R
 
 
 @router.get("/{uuid}/console", operation_id="instance_console", responses=errors(404, 409))
+@needs(Permission.USE_CONSOLES)
 async def console(
     request: Request,
     ctx: ContextDep,
@@ -452,24 +467,23 @@ async def console(
     response_model=AcceptedAnswer,
     responses={200: {"model": MigrationPreview, "description": "A preview"}, **errors(404, 409, 507)},
 )
-@has_dry_run
+@needs(Permission.MANAGE_GUESTS, has_preview=True)
 async def migrate(
     request: Request, ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: MigrateBody = ANYWHERE
 ) -> Response:
     """Move an instance to another node. The guest stays running, paused or stopped. The body is optional."""
-    if body.node is not None and not caller.is_admin:
+    may_choose = caller.may(Permission.CHOOSE_NODES)
+    if body.node is not None and not may_choose:
         raise Forbidden(ONLY_ADMIN_NAMES_NODE)
-    if body.bandwidth_mb is not None and not caller.is_admin:  # a slow copy holds up the node's other migrations
+    if body.bandwidth_mb is not None and not may_choose:  # a slow copy holds up the node's other migrations
         raise Forbidden("only the admin chooses the bandwidth of a migration")
 
     def refused(refusal: Refusal) -> Response:
-        nearest = misspellings.of_refusal(ctx, refusal.code, [body.node], "", is_admin=caller.is_admin)
+        nearest = misspellings.of_refusal(ctx, refusal.code, [body.node], "", is_admin=caller.may(Permission.SEE_NODES))
         return refusal_response(ctx, refusal, nearest=nearest)
 
     def explain_as_stopped() -> Explanation:
-        return explain_again(
-            ctx, uuid, Reason.MIGRATE, node=body.node, replaces_devices=caller.is_admin, as_stopped=True
-        )
+        return explain_again(ctx, uuid, Reason.MIGRATE, node=body.node, replaces_devices=may_choose, as_stopped=True)
 
     def on_expected_node() -> InstanceView:
         instance = visible_instance(ctx, caller, uuid)  # the migration commits only while the instance is on this node
@@ -480,7 +494,7 @@ async def migrate(
     def preview() -> Response:
         instance = on_expected_node()
         forecast = Forecast(ctx)
-        to = forecast.migrate(instance, body.node, replaces_devices=caller.is_admin)
+        to = forecast.migrate(instance, body.node, replaces_devices=may_choose)
         acceptance.require_accepted(OperationKind.MIGRATE, acceptance.read_situation(ctx.database, uuid, None))
         if isinstance(to, Refusal):
             return refused(to)
@@ -503,7 +517,7 @@ async def migrate(
     def begin() -> Response:
         instance = on_expected_node()
         result = migrate_instance(
-            ctx, instance, body.node, replaces_devices=caller.is_admin, bandwidth_mb=body.bandwidth_mb, by=caller.by
+            ctx, instance, body.node, replaces_devices=may_choose, bandwidth_mb=body.bandwidth_mb, by=caller.by
         )
         return refused(result) if isinstance(result, Refusal) else accepted_response(result)
 

@@ -7,13 +7,14 @@ from anyio.to_thread import run_sync
 from fastapi import Path, Query
 from pydantic import Field
 
-from fleet.api.dependencies import AdminDep, ContextDep
+from fleet.api.access import needs
+from fleet.api.dependencies import CallerDep, ContextDep
 from fleet.api.dry_run import takes_dry_run
 from fleet.api.problems import errors
-from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp
 from fleet.ledger.capacity import cluster
+from fleet.model.access.permissions import Permission
 from fleet.model.request import Name
 from fleet.model.storage.leftovers import ID_PATTERN, Leftover, LeftoverOrigin
 from fleet.services.leftovers import catalogue
@@ -60,9 +61,9 @@ def _measures(leftover: Leftover, now_us: int) -> dict[str, Any]:
 
 
 @router.get("", operation_id="leftover_list", responses=errors(404))
-@reads_only
+@needs(Permission.READ_CLUSTER)
 async def list_leftovers(
-    ctx: ContextDep, caller: AdminDep, node: Annotated[Name | None, Query(description="only its pools")] = None
+    ctx: ContextDep, node: Annotated[Name | None, Query(description="only its pools")] = None
 ) -> LeftoversAnswer:
     """List the disks that were set aside and the files without an owner, oldest first. This asks the nodes."""
 
@@ -76,8 +77,8 @@ async def list_leftovers(
 
 
 @router.get("/{leftover_id}", operation_id="leftover_show", responses=errors(404, 409))
-@reads_only
-async def show_leftover(ctx: ContextDep, caller: AdminDep, leftover_id: IdPath) -> LeftoverAnswer:
+@needs(Permission.READ_CLUSTER)
+async def show_leftover(ctx: ContextDep, leftover_id: IdPath) -> LeftoverAnswer:
     """Show a leftover."""
 
     def work() -> LeftoverAnswer:
@@ -88,8 +89,9 @@ async def show_leftover(ctx: ContextDep, caller: AdminDep, leftover_id: IdPath) 
 
 
 @router.delete("/{leftover_id}", operation_id="leftover_purge", responses=errors(404, 409))
+@needs(Permission.MANAGE_CLUSTER)
 @takes_dry_run
-async def purge_leftover(ctx: ContextDep, caller: AdminDep, leftover_id: IdPath) -> PurgeAnswer:
+async def purge_leftover(ctx: ContextDep, caller: CallerDep, leftover_id: IdPath) -> PurgeAnswer:
     """Destroy a leftover. Refused if a domain or an open operation names it, or a node of its storage is silent."""
 
     def work() -> PurgeAnswer:

@@ -7,15 +7,16 @@ from anyio.to_thread import run_sync
 from fastapi import Query, Request
 from pydantic import Field
 
-from fleet.api.dependencies import AdminDep, ContextDep
+from fleet.api.access import needs
+from fleet.api.dependencies import CallerDep, ContextDep
 from fleet.api.paging import Page, Paging
 from fleet.api.problems import errors
-from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp
 from fleet.api.throttles import ConsoleThreads
 from fleet.ledger.nodes import load_history, node_registry
 from fleet.ledger.nodes.load_history import BUCKET_SECONDS, KEPT_SECONDS
+from fleet.model.access.permissions import Permission
 from fleet.model.request import Name
 from fleet.services.inventory import nodes
 from fleet.services.monitoring.load_history import of_node
@@ -66,8 +67,8 @@ class LoadSearch(Paging):
 
 
 @router.get("/nodes/{name}/load", operation_id="node_load", responses=errors(404))
-@reads_only
-def node_load(ctx: ContextDep, caller: AdminDep, name: Name, seconds: Seconds = KEPT_SECONDS) -> LoadAnswer:
+@needs(Permission.READ_CLUSTER)
+def node_load(ctx: ContextDep, name: Name, seconds: Seconds = KEPT_SECONDS) -> LoadAnswer:
     """Show a node's CPU and memory load over the last day."""
     found = load_history.listing(ctx.database, seconds, 1, names=[name])
     if not found:
@@ -76,8 +77,8 @@ def node_load(ctx: ContextDep, caller: AdminDep, name: Name, seconds: Seconds = 
 
 
 @router.get("/nodes/{name}/load-history", operation_id="node_load_history", responses=errors(404, 409))
-@reads_only
-async def node_load_history(request: Request, ctx: ContextDep, caller: AdminDep, name: Name) -> NodeHistoryAnswer:
+@needs(Permission.READ_CLUSTER)
+async def node_load_history(request: Request, ctx: ContextDep, caller: CallerDep, name: Name) -> NodeHistoryAnswer:
     """Fetch a node's CPU use, memory and pressure over the last hour and day from the node itself."""
     node = await run_sync(node_registry.get, ctx.database, name)
     if node is None:
@@ -92,8 +93,8 @@ async def node_load_history(request: Request, ctx: ContextDep, caller: AdminDep,
 
 
 @router.get("/admin/load", operation_id="cluster_load")
-@reads_only
-def list_load(ctx: ContextDep, caller: AdminDep, query: Annotated[LoadSearch, Query()]) -> Page[LoadAnswer]:
+@needs(Permission.READ_CLUSTER)
+def list_load(ctx: ContextDep, query: Annotated[LoadSearch, Query()]) -> Page[LoadAnswer]:
     """List the load history of many nodes, with the order and the cursors of `GET /nodes`."""
     found = load_history.listing(ctx.database, query.seconds, query.limit + 1, query.last_name(), query.node or None)
     return query.page(found, LoadAnswer.of, lambda history: history.node)

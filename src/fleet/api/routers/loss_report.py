@@ -8,12 +8,13 @@ from fastapi import Query
 from pydantic import Field
 from starlette.responses import Response
 
-from fleet.api.dependencies import AdminDep, ContextDep
+from fleet.api.access import needs
+from fleet.api.dependencies import ContextDep
 from fleet.api.paging import Page, Paging, PagingQuery
 from fleet.api.problems import errors
-from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, json_response
+from fleet.model.access.permissions import Permission
 from fleet.model.request import Name
 from fleet.services.tasks import loss_report
 
@@ -76,15 +77,15 @@ class RecoveryAnswer(Page[UnrecoveredNode]):
 
 
 @router.get("/recovery", operation_id="placement_recovery", response_model=RecoveryAnswer)
-@reads_only
-def recovery_report(ctx: ContextDep, caller: AdminDep, paging: PagingQuery) -> Response:
+@needs(Permission.READ_CLUSTER)
+def recovery_report(ctx: ContextDep, paging: PagingQuery) -> Response:
     """List the nodes that AUTO_EVACUATE would not recover if they hung now, each with its reason."""
     return json_response(loss_report.recovery_report(ctx, paging.limit, paging.last_name()))
 
 
 @router.get("/survival", operation_id="placement_survival", response_model=SurvivalAnswer, responses=errors(404, 409))
-@reads_only
-async def survival_report(ctx: ContextDep, caller: AdminDep, query: Annotated[SurvivalQuery, Query()]) -> Response:
+@needs(Permission.READ_CLUSTER)
+async def survival_report(ctx: ContextDep, query: Annotated[SurvivalQuery, Query()]) -> Response:
     """For the loss of each node or rack, list where its instances could restart. A page ends after about 10 seconds."""
 
     def work() -> Response:

@@ -6,13 +6,14 @@ from typing import Final
 from pydantic import BaseModel, Field, field_validator
 from starlette.responses import Response
 
-from fleet.api.dependencies import AdminDep, ContextDep
+from fleet.api.access import needs
+from fleet.api.dependencies import CallerDep, ContextDep
 from fleet.api.dry_run import takes_dry_run
 from fleet.api.expected_body import NOTHING_EXPECTED, ExpectedBody
 from fleet.api.problems import errors
-from fleet.api.read_only import has_dry_run, reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp
+from fleet.model.access.permissions import Permission
 from fleet.model.body_problems import StrictModel
 from fleet.model.request import Name, ShutdownSeconds
 from fleet.model.scheduling.labels import parse_labels
@@ -119,9 +120,9 @@ def _answer(found: Maintenance) -> MaintenanceAnswer:
     status_code=202,
     responses={200: {"model": MaintenanceAnswer, "description": "A preview"}, **errors(404, 409)},
 )
-@has_dry_run
+@needs(Permission.MANAGE_CLUSTER, has_preview=True)
 def start_maintenance(
-    ctx: ContextDep, caller: AdminDep, response: Response, body: MaintenanceBody = DEFAULTS
+    ctx: ContextDep, caller: CallerDep, response: Response, body: MaintenanceBody = DEFAULTS
 ) -> MaintenanceAnswer:
     """Empty the hypervisors in waves. Only one maintenance is allowed at a time."""
     options = body.model_dump() | {"labels": parse_labels(body.labels)}
@@ -130,15 +131,16 @@ def start_maintenance(
 
 
 @router.get("", operation_id="maintenance_show", responses=errors(404))
-@reads_only
-def show_maintenance(ctx: ContextDep, caller: AdminDep) -> MaintenanceAnswer:
+@needs(Permission.READ_CLUSTER)
+def show_maintenance(ctx: ContextDep) -> MaintenanceAnswer:
     """Show the latest maintenance, even if it has ended."""
     return _answer(maintenance.latest(ctx))
 
 
 @router.post("/cancel", operation_id="maintenance_cancel", responses=errors(404, 409))
+@needs(Permission.MANAGE_CLUSTER)
 @takes_dry_run
-def cancel_maintenance(ctx: ContextDep, caller: AdminDep, body: ExpectedBody = NOTHING_EXPECTED) -> MaintenanceAnswer:
+def cancel_maintenance(ctx: ContextDep, caller: CallerDep, body: ExpectedBody = NOTHING_EXPECTED) -> MaintenanceAnswer:
     """End the maintenance and its drains. Ready nodes stay cordoned until they are reported as done.
 
     `expected` may have its `id`.
@@ -148,24 +150,27 @@ def cancel_maintenance(ctx: ContextDep, caller: AdminDep, body: ExpectedBody = N
 
 
 @router.post("/nodes/{name}/done", operation_id="maintenance_done", responses=errors(404, 409))
+@needs(Permission.MANAGE_CLUSTER)
 @takes_dry_run
-def report_done(ctx: ContextDep, caller: AdminDep, name: Name) -> MaintenanceAnswer:
+def report_done(ctx: ContextDep, caller: CallerDep, name: Name) -> MaintenanceAnswer:
     """Report that the work on a ready node has ended. It opens once it answers and its stopped guests run."""
     maintenance.done(ctx, name, by=caller.by)
     return _answer(maintenance.latest(ctx))
 
 
 @router.post("/nodes/{name}/skip", operation_id="maintenance_skip", responses=errors(404, 409))
+@needs(Permission.MANAGE_CLUSTER)
 @takes_dry_run
-def skip_node(ctx: ContextDep, caller: AdminDep, name: Name) -> MaintenanceAnswer:
+def skip_node(ctx: ContextDep, caller: CallerDep, name: Name) -> MaintenanceAnswer:
     """Go on without a node. One that has been ready stays cordoned."""
     maintenance.skip(ctx, name, by=caller.by)
     return _answer(maintenance.latest(ctx))
 
 
 @router.post("/nodes/{name}/proceed", operation_id="maintenance_proceed", responses=errors(404, 409))
+@needs(Permission.MANAGE_CLUSTER)
 @takes_dry_run
-def proceed_with_node(ctx: ContextDep, caller: AdminDep, name: Name) -> MaintenanceAnswer:
+def proceed_with_node(ctx: ContextDep, caller: CallerDep, name: Name) -> MaintenanceAnswer:
     """Let a node go on without the siblings or the stopped guests that it waits for now."""
     effect = maintenance.proceed(ctx, name, by=caller.by)
     answer = _answer(maintenance.latest(ctx))
@@ -174,8 +179,9 @@ def proceed_with_node(ctx: ContextDep, caller: AdminDep, name: Name) -> Maintena
 
 
 @router.post("/resume", operation_id="maintenance_resume", responses=errors(404))
+@needs(Permission.MANAGE_CLUSTER)
 @takes_dry_run
-def resume_maintenance(ctx: ContextDep, caller: AdminDep) -> MaintenanceAnswer:
+def resume_maintenance(ctx: ContextDep) -> MaintenanceAnswer:
     """End the pause after a wave. This is safe to repeat."""
     maintenance.resume(ctx)
     return _answer(maintenance.latest(ctx))

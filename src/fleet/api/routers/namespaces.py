@@ -11,15 +11,16 @@ from fastapi import Depends, Request
 from pydantic import Field
 from starlette.responses import Response
 
-from fleet.api.dependencies import AdminDep, AuthenticatorDep, CallerDep, ContextDep, RetryKeyDep, client_address
+from fleet.api.access import needs
+from fleet.api.dependencies import AuthenticatorDep, CallerDep, ContextDep, RetryKeyDep, client_address
 from fleet.api.dry_run import takes_dry_run
 from fleet.api.expected_body import NOTHING_EXPECTED, ExpectedBody
 from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors
-from fleet.api.read_only import reads_only
 from fleet.api.routers.events import EventAnswer, EventQuery
 from fleet.api.routing import make_router
 from fleet.api.schemas import NO_STORE, Lifetime, ResponseModel, Timestamp, source
+from fleet.model.access.permissions import Permission
 from fleet.model.access.rights import Rights, Role
 from fleet.model.body_problems import StrictModel
 from fleet.model.capacity.resources import Amounts
@@ -119,7 +120,7 @@ async def revoking(auth: Authenticator) -> AsyncIterator[None]:
 
 
 @router.post("", operation_id="login")
-@reads_only
+@needs(Permission.PUBLIC)
 async def login(request: Request, auth: AuthenticatorDep, body: LoginBody, response: Response) -> TokenAnswer:
     """Exchange a namespace's key for a bearer token."""
     address = client_address(request)
@@ -130,7 +131,7 @@ async def login(request: Request, auth: AuthenticatorDep, body: LoginBody, respo
 
 
 @router.get("/namespaces", operation_id="namespace_list")
-@reads_only
+@needs(Permission.READ_NAMESPACE)
 def list_namespaces(ctx: ContextDep, caller: CallerDep, paging: PagingQuery) -> Page[NamespaceAnswer]:
     """List all namespaces for the admin, or else the caller's own.
 
@@ -142,9 +143,10 @@ def list_namespaces(ctx: ContextDep, caller: CallerDep, paging: PagingQuery) -> 
 
 
 @router.post("/namespaces", operation_id="namespace_create", status_code=201, responses=errors(409, 422))
+@needs(Permission.MANAGE_CLUSTER)
 @takes_dry_run
 def create_namespace(
-    ctx: ContextDep, caller: AdminDep, body: NamespaceBody, retry_key: RetryKeyDep, response: Response
+    ctx: ContextDep, caller: CallerDep, body: NamespaceBody, retry_key: RetryKeyDep, response: Response
 ) -> NamespaceAnswer:
     """Create a namespace. Admin only."""
     response.headers["Location"] = f"/auth/namespaces/{body.name}"
@@ -153,7 +155,7 @@ def create_namespace(
 
 
 @router.get("/namespaces/{namespace}", operation_id="namespace_show", responses=errors(404))
-@reads_only
+@needs(Permission.READ_NAMESPACE)
 def show_namespace(ctx: ContextDep, caller: CallerDep, namespace: Name) -> NamespaceAnswer:
     """Show a namespace with its use and the limits of its claim. A tenant can read its own."""
     found = namespaces.get(ctx.database, caller, namespace)
@@ -167,15 +169,16 @@ def show_namespace(ctx: ContextDep, caller: CallerDep, namespace: Name) -> Names
     response_class=Response,
     responses=errors(404, 409),
 )
+@needs(Permission.MANAGE_CLUSTER)
 @takes_dry_run
-async def delete_namespace(ctx: ContextDep, auth: AuthenticatorDep, caller: AdminDep, namespace: Name) -> None:
+async def delete_namespace(ctx: ContextDep, auth: AuthenticatorDep, caller: CallerDep, namespace: Name) -> None:
     """Delete a namespace that has no instances. After the response, no process accepts its keys. Admin only."""
     async with nullcontext() if ctx.database.is_dry_run else revoking(auth):
         await run_sync(namespaces.delete, ctx.database, caller, namespace)
 
 
 @router.get("/namespaces/{namespace}/keys", operation_id="key_list", responses=errors(404))
-@reads_only
+@needs(Permission.READ_NAMESPACE)
 def list_keys(keys: KeyRingDep, paging: PagingQuery) -> Page[KeyAnswer]:
     """List a namespace's keys without their secrets."""
     return paging.page(keys.listing(paging.limit + 1, paging.last_name()), KeyAnswer.of, lambda view: view.name)
@@ -184,6 +187,7 @@ def list_keys(keys: KeyRingDep, paging: PagingQuery) -> Page[KeyAnswer]:
 @router.post(
     "/namespaces/{namespace}/keys", operation_id="key_create", status_code=201, responses=errors(404, 409, 422)
 )
+@needs(Permission.MANAGE_KEYS)
 @takes_dry_run
 def create_key(keys: KeyRingDep, body: KeyBody, retry_key: RetryKeyDep) -> NewKeyAnswer:
     """Create a key. Only this response contains its secret. It expires no later than the caller's key."""
@@ -199,6 +203,7 @@ def create_key(keys: KeyRingDep, body: KeyBody, retry_key: RetryKeyDep) -> NewKe
     response_class=Response,
     responses=errors(404, 409),
 )
+@needs(Permission.MANAGE_KEYS)
 @takes_dry_run
 async def delete_key(
     auth: AuthenticatorDep, keys: KeyRingDep, name: Name, body: ExpectedBody = NOTHING_EXPECTED
@@ -217,6 +222,7 @@ async def delete_key(
     status_code=201,
     responses=errors(404, 409, 422),
 )
+@needs(Permission.MANAGE_KEYS)
 async def rotate_key(
     auth: AuthenticatorDep, keys: KeyRingDep, name: Name, body: RotateBody, retry_key: RetryKeyDep
 ) -> NewKeyAnswer:
@@ -230,8 +236,8 @@ async def rotate_key(
 
 
 @router.get("/namespaces/{namespace}/events", operation_id="namespace_events", responses=errors(404))
-@reads_only
+@needs(Permission.READ_NAMESPACE)
 def namespace_events(ctx: ContextDep, caller: CallerDep, namespace: Name, search: EventQuery) -> Page[EventAnswer]:
     """List a namespace's events. The admin can also read those of a deleted namespace."""
-    namespaces.get(ctx.database, caller, namespace, deleted=caller.is_admin)
+    namespaces.get(ctx.database, caller, namespace, deleted=caller.may(Permission.READ_CLUSTER))
     return search.stored(ctx, EventAnswer, object_type="namespace", object_id=namespace)

@@ -6,14 +6,15 @@ from fastapi import Query
 from pydantic import Field
 from starlette.responses import Response
 
-from fleet.api.dependencies import AdminDep, CallerDep, ContextDep, RetryKeyDep
+from fleet.api.access import needs
+from fleet.api.dependencies import CallerDep, ContextDep, RetryKeyDep
 from fleet.api.dry_run import takes_dry_run
 from fleet.api.expected_body import NOTHING_EXPECTED, ExpectedBody
 from fleet.api.paging import Page, Paging, PagingQuery
 from fleet.api.problems import errors
-from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, ShownState, Timestamp, source
+from fleet.model.access.permissions import Permission
 from fleet.model.body_problems import StrictModel
 from fleet.model.expected_values import Expected
 from fleet.model.networks.cluster_network import ClusterNetwork, DnsServers, Exclusions, Namespaces, Prefix, Range
@@ -77,7 +78,7 @@ class InterfaceQuery(Paging):
 
 
 @router.get("", operation_id="network_list")
-@reads_only
+@needs(Permission.READ_NAMESPACE)
 def list_networks(ctx: ContextDep, caller: CallerDep, paging: PagingQuery) -> Page[NetworkAnswer]:
     """List the cluster networks by name."""
     found = networks.listing(ctx, caller, paging.limit + 1, paging.last_name())
@@ -85,9 +86,10 @@ def list_networks(ctx: ContextDep, caller: CallerDep, paging: PagingQuery) -> Pa
 
 
 @router.post("", operation_id="network_create", status_code=201, responses=errors(409, 422))
+@needs(Permission.MANAGE_CLUSTER)
 @takes_dry_run
 def create_network(
-    ctx: ContextDep, caller: AdminDep, body: ClusterNetwork, retry_key: RetryKeyDep, response: Response
+    ctx: ContextDep, caller: CallerDep, body: ClusterNetwork, retry_key: RetryKeyDep, response: Response
 ) -> NetworkAnswer:
     """Define a cluster network on a node network. Existing interfaces stay as they are."""
     response.headers["Location"] = f"/networks/{body.name}"
@@ -95,30 +97,32 @@ def create_network(
 
 
 @router.get("/{name}", operation_id="network_show", responses=errors(404))
-@reads_only
+@needs(Permission.READ_NAMESPACE)
 def show_network(ctx: ContextDep, caller: CallerDep, name: str) -> NetworkAnswer:
     """Show a cluster network."""
     return NetworkAnswer.of(networks.get(ctx, caller, name))
 
 
 @router.patch("/{name}", operation_id="network_update", responses=errors(404, 409))
+@needs(Permission.MANAGE_CLUSTER)
 @takes_dry_run
-def update_network(ctx: ContextDep, caller: AdminDep, name: str, body: NetworkFields) -> NetworkAnswer:
+def update_network(ctx: ContextDep, caller: CallerDep, name: str, body: NetworkFields) -> NetworkAnswer:
     """Change a cluster network for new interfaces. Its range must keep the addresses in use."""
     fields = body.model_dump(exclude_unset=True, exclude={"expected"})
     return NetworkAnswer.of(networks.update(ctx, caller, name, fields, expected=body.expected))
 
 
 @router.delete("/{name}", operation_id="network_delete", status_code=204, responses=errors(404, 409))
+@needs(Permission.MANAGE_CLUSTER)
 @takes_dry_run
-def delete_network(ctx: ContextDep, caller: AdminDep, name: str, body: ExpectedBody = NOTHING_EXPECTED) -> Response:
+def delete_network(ctx: ContextDep, caller: CallerDep, name: str, body: ExpectedBody = NOTHING_EXPECTED) -> Response:
     """Delete a cluster network that has no addresses in use. Its node network stays."""
     networks.delete(ctx, caller, name, expected=body.expected)
     return Response(status_code=204)
 
 
 @router.get("/{name}/interfaces", operation_id="network_interfaces", responses=errors(404))
-@reads_only
+@needs(Permission.READ_NAMESPACE)
 def list_interfaces(
     ctx: ContextDep, caller: CallerDep, name: str, query: Annotated[InterfaceQuery, Query()]
 ) -> Page[NetworkInterfaceAnswer]:

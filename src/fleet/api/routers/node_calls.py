@@ -7,12 +7,15 @@ from fastapi.security.utils import get_authorization_scheme_param
 from pydantic import ValidationError
 from pydantic_core import to_json
 
-from fleet.api.dependencies import NODES_ONLY, client_address
+from fleet.api.access import needs
+from fleet.api.dependencies import client_address
 from fleet.api.routing import BareRoute, make_router, parse
+from fleet.model.access.permissions import Permission
 from fleet.model.errors import Forbidden, NoSuch, Unauthenticated
 from fleet.model.input_errors import invalid
 from fleet.services.access import node_releases
 from fleet.services.access.authentication import NODE_TOKEN_PREFIX
+from fleet.services.access.caller import NODES_ONLY
 from fleet.services.audit import domain_comparison, grown_disks, safeguard
 from fleet.services.base.calls import CALLS, NodeCall, NodeCallLane, NodeScope
 from fleet.services.images import copies
@@ -46,6 +49,7 @@ MODULES: Final = (
 router = make_router("nodes", "/nodes")
 
 
+@needs(Permission.WORK_AS_NODE)
 async def run_call(request: Request) -> Response:
     scheme, token = get_authorization_scheme_param(request.headers.get("authorization"))
     if scheme.lower() != "bearer" or not token.startswith(NODE_TOKEN_PREFIX):

@@ -6,14 +6,14 @@ from typing import Annotated, Any, Literal
 from pydantic import Field, model_validator
 from starlette.responses import Response
 
-from fleet.api.dependencies import AdminDep, AuthenticatorDep, ContextDep, NodeOrAdminDep, RetryKeyDep
+from fleet.api.access import needs
+from fleet.api.dependencies import AuthenticatorDep, CallerDep, ContextDep, RetryKeyDep
 from fleet.api.dry_run import takes_dry_run
 from fleet.api.expected_body import NOTHING_EXPECTED, ExpectedBody
 from fleet.api.hardware_schemas import NodeHardware, ResourceSum, node_hardware
 from fleet.api.instance_schemas import InstanceAnswer, instance_answer
 from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors
-from fleet.api.read_only import has_dry_run, reads_only
 from fleet.api.routers.blocks import BlockAnswer
 from fleet.api.routers.events import EventAnswer, EventQuery, ScheduledAnswer
 from fleet.api.routers.tasks import START_RESPONSES, DeadlineSeconds, TaskAnswer, start_answer
@@ -21,6 +21,7 @@ from fleet.api.routing import make_router
 from fleet.api.schemas import NO_STORE, NullIfEmpty, ResponseModel, Timestamp, source
 from fleet.ledger.nodes import blocks, kept_devices, maintenance_nodes, node_registry
 from fleet.ledger.nodes.node_registry import NodeView
+from fleet.model.access.permissions import Permission
 from fleet.model.body_problems import StrictModel
 from fleet.model.capacity.resources import Amounts, Limits
 from fleet.model.capacity.supply import Declarer, sums_of
@@ -265,8 +266,8 @@ def node_answer(node: NodeView, hardware: NodeHardware | None = None, block: Blo
 
 
 @router.get("", operation_id="node_list")
-@reads_only
-def list_nodes(ctx: ContextDep, caller: AdminDep, paging: PagingQuery) -> Page[NodeAnswer]:
+@needs(Permission.READ_CLUSTER)
+def list_nodes(ctx: ContextDep, paging: PagingQuery) -> Page[NodeAnswer]:
     """List nodes by name."""
     found = node_registry.listing(ctx.database, paging.limit + 1, paging.last_name())
     blocked = {block.name: block for block in blocks.current(ctx.database)}
@@ -279,8 +280,9 @@ def list_nodes(ctx: ContextDep, caller: AdminDep, paging: PagingQuery) -> Page[N
     status_code=201,
     responses={200: {"model": NodeAnswer, "description": "Updated"}, **errors(409, 422)},
 )
+@needs(Permission.MANAGE_CLUSTER)
 def register_node(
-    ctx: ContextDep, caller: AdminDep, body: NodeBody, retry_key: RetryKeyDep, response: Response
+    ctx: ContextDep, caller: CallerDep, body: NodeBody, retry_key: RetryKeyDep, response: Response
 ) -> NodeAnswer:
     """Register a node, or set the given fields of a registered one. It accepts instances after its first sample."""
     node, is_new = nodes.register(ctx.database, body, retry_key, caller)
@@ -292,8 +294,8 @@ def register_node(
 
 
 @router.get("/{name}", operation_id="node_show", responses=errors(404))
-@reads_only
-def show_node(ctx: ContextDep, caller: AdminDep, name: Name) -> NodeAnswer:
+@needs(Permission.READ_CLUSTER)
+def show_node(ctx: ContextDep, name: Name) -> NodeAnswer:
     """Show a node."""
     node = nodes.get(ctx.database, name)
     parts = hardware_map.of_node(ctx.database, node)
@@ -306,8 +308,9 @@ def show_node(ctx: ContextDep, caller: AdminDep, name: Name) -> NodeAnswer:
 
 
 @router.put("/{name}", operation_id="node_update", responses=errors(404, 409))
+@needs(Permission.MANAGE_CLUSTER)
 @takes_dry_run
-def update_node(ctx: ContextDep, caller: AdminDep, name: Name, body: NodeChange) -> NodeAnswer:
+def update_node(ctx: ContextDep, caller: CallerDep, name: Name, body: NodeChange) -> NodeAnswer:
     """Set the given fields. A new `max_instances` applies from the node's next sample."""
     return node_answer(nodes.update(ctx.database, name, body, caller))
 
@@ -315,7 +318,8 @@ def update_node(ctx: ContextDep, caller: AdminDep, name: Name, body: NodeChange)
 @router.delete(
     "/{name}", operation_id="node_remove", status_code=204, response_class=Response, responses=errors(404, 409)
 )
-def remove_node(ctx: ContextDep, auth: AuthenticatorDep, caller: AdminDep, name: Name, *, lost: bool = False) -> None:
+@needs(Permission.MANAGE_CLUSTER)
+def remove_node(ctx: ContextDep, auth: AuthenticatorDep, caller: CallerDep, name: Name, *, lost: bool = False) -> None:
     """Remove a node that has no instances.
 
     `lost` confirms that the node is dead and its guests are off: its operations end and its instances become `lost`.
@@ -332,7 +336,8 @@ def remove_node(ctx: ContextDep, auth: AuthenticatorDep, caller: AdminDep, name:
 
 
 @router.post("/{name}/adopt", operation_id="node_adopt", status_code=201, responses=errors(404, 409))
-def adopt_domain(ctx: ContextDep, caller: AdminDep, name: Name, body: AdoptBody, response: Response) -> InstanceAnswer:
+@needs(Permission.MANAGE_CLUSTER)
+def adopt_domain(ctx: ContextDep, caller: CallerDep, name: Name, body: AdoptBody, response: Response) -> InstanceAnswer:
     """Turn an existing guest of the node into an instance without interrupting it."""
     instance = adopt(ctx, name, body.domain, name=body.name, namespace=body.namespace, by=caller.by)
     response.headers["Location"] = f"/instances/{instance.uuid}"
@@ -340,9 +345,9 @@ def adopt_domain(ctx: ContextDep, caller: AdminDep, name: Name, body: AdoptBody,
 
 
 @router.get("/{name}/events", operation_id="node_events", responses=errors(404))
-@reads_only
+@needs(Permission.READ_CLUSTER)
 def node_events(
-    ctx: ContextDep, caller: AdminDep, name: Name, search: EventQuery, *, scheduling: bool = False
+    ctx: ContextDep, name: Name, search: EventQuery, *, scheduling: bool = False
 ) -> Page[EventAnswer] | Page[ScheduledAnswer]:
     """List a node's events, also after its removal. With `scheduling`, list how decisions ranked or dropped it."""
     if node_registry.get(ctx.database, name, deleted=True) is None:
@@ -353,13 +358,15 @@ def node_events(
 
 
 @router.put("/{name}/gpus", operation_id="node_declare_gpus", responses=errors(404, 409))
-def declare_gpus(ctx: ContextDep, caller: AdminDep, name: Name, body: InventoryBody) -> NodeAnswer:
+@needs(Permission.MANAGE_CLUSTER)
+def declare_gpus(ctx: ContextDep, caller: CallerDep, name: Name, body: InventoryBody) -> NodeAnswer:
     """Replace a node's list of GPUs and MIG instances. Instances keep the units that they hold."""
     return node_answer(nodes.declare_gpus(ctx.database, name, body, caller))
 
 
 @router.put("/{name}/metrics", operation_id="node_publish_sample", responses=errors(404, 409))
-def publish_sample(ctx: ContextDep, caller: NodeOrAdminDep, name: Name, body: SampleBody) -> NodeAnswer:
+@needs(Permission.MANAGE_NODE_WORK)
+def publish_sample(ctx: ContextDep, caller: CallerDep, name: Name, body: SampleBody) -> NodeAnswer:
     """Publish a sample as `sf-resources` does, which updates limits, load and state. For the admin or that node."""
     try:
         ctx.configuration.forget()  # a cached ratio would undo the limits that `set-config` has just published
@@ -372,8 +379,9 @@ def publish_sample(ctx: ContextDep, caller: NodeOrAdminDep, name: Name, body: Sa
 
 
 @router.post("/{name}/token", operation_id="node_token_create", status_code=201, responses=errors(404, 422))
+@needs(Permission.MANAGE_CLUSTER)
 def make_token(
-    ctx: ContextDep, auth: AuthenticatorDep, caller: AdminDep, name: Name, retry_key: RetryKeyDep, response: Response
+    ctx: ContextDep, auth: AuthenticatorDep, caller: CallerDep, name: Name, retry_key: RetryKeyDep, response: Response
 ) -> NodeTokenAnswer:
     """Create the node's token and revoke its previous one. Only this response contains the token."""
     view, token = node_tokens.create(ctx.database, caller, name, retry_key, secret=auth.secret)
@@ -385,7 +393,8 @@ def make_token(
 @router.delete(
     "/{name}/token", operation_id="node_token_revoke", status_code=204, response_class=Response, responses=errors(404)
 )
-def revoke_token(ctx: ContextDep, auth: AuthenticatorDep, caller: AdminDep, name: Name) -> None:
+@needs(Permission.MANAGE_CLUSTER)
+def revoke_token(ctx: ContextDep, auth: AuthenticatorDep, caller: CallerDep, name: Name) -> None:
     """Revoke the node's token."""
     node_tokens.revoke(ctx.database, caller, name)
     auth.after_revocation()
@@ -404,30 +413,33 @@ class ReleaseBody(StrictModel):
     response_class=Response,
     responses=errors(404, 409),
 )
-def release_devices(ctx: ContextDep, caller: AdminDep, name: Name, body: ReleaseBody) -> None:
+@needs(Permission.MANAGE_CLUSTER)
+def release_devices(ctx: ContextDep, caller: CallerDep, name: Name, body: ReleaseBody) -> None:
     """Let any namespace get these free PCI devices or GPUs, with the rest of their IOMMU groups. fleet erases none."""
     node = nodes.get(ctx.database, name)
     kept_devices.release(ctx.database, node.node_id, name, body.addresses, by=caller.by)
 
 
 @router.post("/{name}/cordon", operation_id="node_cordon", responses=errors(404, 409))
+@needs(Permission.MANAGE_CLUSTER)
 @takes_dry_run
-def cordon_node(ctx: ContextDep, caller: AdminDep, name: Name, body: ExpectedBody = NOTHING_EXPECTED) -> NodeAnswer:
+def cordon_node(ctx: ContextDep, caller: CallerDep, name: Name, body: ExpectedBody = NOTHING_EXPECTED) -> NodeAnswer:
     """Stop placing instances on the node. Its instances stay, so this cancels a drain."""
     return node_answer(drain.set_scheduling(ctx, name, Scheduling.CORDONED, caller, expected=body.expected))
 
 
 @router.post("/{name}/uncordon", operation_id="node_uncordon", responses=errors(404, 409))
+@needs(Permission.MANAGE_CLUSTER)
 @takes_dry_run
-def uncordon_node(ctx: ContextDep, caller: AdminDep, name: Name, body: ExpectedBody = NOTHING_EXPECTED) -> NodeAnswer:
+def uncordon_node(ctx: ContextDep, caller: CallerDep, name: Name, body: ExpectedBody = NOTHING_EXPECTED) -> NodeAnswer:
     """Place instances on the node again. This cancels a drain."""
     return node_answer(drain.set_scheduling(ctx, name, Scheduling.ENABLED, caller, expected=body.expected))
 
 
 @router.post("/{name}/drain", operation_id="node_drain", status_code=202, responses=START_RESPONSES)
-@has_dry_run
+@needs(Permission.MANAGE_CLUSTER, has_preview=True)
 def drain_node(
-    ctx: ContextDep, caller: AdminDep, name: Name, response: Response, body: DrainBody = DEFAULT_DRAIN
+    ctx: ContextDep, caller: CallerDep, name: Name, response: Response, body: DrainBody = DEFAULT_DRAIN
 ) -> TaskAnswer:
     """Migrate all instances off the node, then leave it cordoned. A preview has `go`: whether all can move now."""
     task = drain.preview(
@@ -442,15 +454,16 @@ def drain_node(
 
 
 @router.post("/{name}/undrain", operation_id="node_undrain", responses=errors(404, 409))
+@needs(Permission.MANAGE_CLUSTER)
 @takes_dry_run
-def undrain_node(ctx: ContextDep, caller: AdminDep, name: Name, body: ExpectedBody = NOTHING_EXPECTED) -> NodeAnswer:
+def undrain_node(ctx: ContextDep, caller: CallerDep, name: Name, body: ExpectedBody = NOTHING_EXPECTED) -> NodeAnswer:
     """Cancel the node's drain, if one is running, and place instances on the node again."""
     return node_answer(drain.set_scheduling(ctx, name, Scheduling.ENABLED, caller, expected=body.expected))
 
 
 @router.post("/{name}/evacuate", operation_id="node_evacuate", status_code=202, responses=START_RESPONSES)
-@has_dry_run
-def evacuate_node(ctx: ContextDep, caller: AdminDep, name: Name, body: EvacuateBody, response: Response) -> TaskAnswer:
+@needs(Permission.MANAGE_CLUSTER, has_preview=True)
+def evacuate_node(ctx: ContextDep, caller: CallerDep, name: Name, body: EvacuateBody, response: Response) -> TaskAnswer:
     """Restart the instances of a fenced node elsewhere. Each move has its `action` and says what is `data_lost`."""
     if not (body.fenced or body.dry_run):
         raise invalid("fenced", "must be true; power the node off first, or its guests could run twice")

@@ -3,11 +3,13 @@
 from fastapi import Request
 from pydantic import Field
 
-from fleet.api.dependencies import AdminDep, ContextDep
+from fleet.api.access import needs
+from fleet.api.dependencies import CallerDep, ContextDep
 from fleet.api.dry_run import takes_dry_run
 from fleet.api.problems import errors
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp
+from fleet.model.access.permissions import Permission
 from fleet.model.body_problems import StrictModel
 from fleet.model.conditions.condition import MUTE_SECONDS_MAX
 from fleet.model.expected_values import Expected
@@ -44,20 +46,23 @@ class NotificationTestAnswer(ResponseModel):
 
 
 @router.post("/tests", operation_id="notification_test_start", status_code=202, responses=errors(409))
-def start_test(ctx: ContextDep, caller: AdminDep) -> NotificationTestAnswer:
+@needs(Permission.MANAGE_CLUSTER)
+def start_test(ctx: ContextDep) -> NotificationTestAnswer:
     """Let each control host send a message to each of its targets."""
     return NotificationTestAnswer.of(target_tests.start(ctx.database, ctx.new_uuid()))
 
 
 @router.get("/tests/{test_id}", operation_id="notification_test_show", responses=errors(404))
-def show_test(ctx: ContextDep, caller: AdminDep, test_id: str) -> NotificationTestAnswer:
+@needs(Permission.MANAGE_CLUSTER)
+def show_test(ctx: ContextDep, test_id: str) -> NotificationTestAnswer:
     """Show what the targets have answered so far."""
     return NotificationTestAnswer.of(target_tests.read(ctx.database, test_id))
 
 
 @router.post("/mute", operation_id="notification_mute", responses=errors(404, 409))
+@needs(Permission.MANAGE_CLUSTER)
 @takes_dry_run
-def mute_condition(request: Request, ctx: ContextDep, caller: AdminDep, body: MuteBody) -> MuteAnswer:
+def mute_condition(request: Request, ctx: ContextDep, caller: CallerDep, body: MuteBody) -> MuteAnswer:
     """Send no message about a condition for a while. It stays listed. `expected` may have its `muted_until`."""
     served = expiring.of_api(ctx.settings.node_name, request.app.state.certificate_expiry())
     muted_until = listing.mute(ctx.database, body.condition, body.seconds, caller.by, served, expected=body.expected)

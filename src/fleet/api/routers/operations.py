@@ -4,15 +4,16 @@ from typing import Final
 
 from pydantic import Field
 
-from fleet.api.dependencies import NODES_ONLY, AdminDep, CallerOrNodeDep, ContextDep, InstanceQuery, NodeOrAdminDep
+from fleet.api.access import needs
+from fleet.api.dependencies import CallerDep, ContextDep, InstanceQuery
 from fleet.api.dry_run import takes_dry_run
 from fleet.api.id_paths import IdPath, resolve_id
 from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors
-from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp
 from fleet.ledger.records import instances, operations
+from fleet.model.access.permissions import Permission
 from fleet.model.body_problems import StrictModel
 from fleet.model.errors import Forbidden, NoSuch
 from fleet.model.lifecycle import OperationKind, OperationState
@@ -20,6 +21,7 @@ from fleet.model.operations.migration import PAUSE_SECONDS_MAX
 from fleet.model.operations.operation import OperationView
 from fleet.model.request import Name
 from fleet.services.access.authentication import Caller
+from fleet.services.access.caller import NODES_ONLY
 from fleet.services.base.context import Context
 from fleet.services.operations.engine import cancel, retry
 from fleet.services.operations.moves import finish_migration
@@ -78,10 +80,10 @@ def _visible(ctx: Context, caller: Caller, uuid: IdPath) -> OperationView:
 
 
 @router.get("", operation_id="operation_list")
-@reads_only
+@needs(Permission.READ_OPERATIONS)
 def list_operations(
     ctx: ContextDep,
-    caller: CallerOrNodeDep,
+    caller: CallerDep,
     paging: PagingQuery,
     instance: InstanceQuery,
     state: OperationState | None = None,
@@ -108,15 +110,16 @@ def list_operations(
 
 
 @router.get("/{uuid}", operation_id="operation_show", responses=errors(404))
-@reads_only
-def show_operation(ctx: ContextDep, caller: CallerOrNodeDep, uuid: IdPath) -> OperationAnswer:
+@needs(Permission.READ_OPERATIONS)
+def show_operation(ctx: ContextDep, caller: CallerDep, uuid: IdPath) -> OperationAnswer:
     """Show an operation."""
     return _answer(ctx, _visible(ctx, caller, uuid))
 
 
 @router.post("/{uuid}/retry", operation_id="operation_retry", responses=errors(404, 409))
+@needs(Permission.MANAGE_NODE_WORK)
 @takes_dry_run
-def retry_operation(ctx: ContextDep, caller: NodeOrAdminDep, uuid: IdPath) -> OperationAnswer:
+def retry_operation(ctx: ContextDep, caller: CallerDep, uuid: IdPath) -> OperationAnswer:
     """Retry a failed operation from its first attempt, behind the instance's other ones. For the admin or its node.
 
     A failed resize, fork, migration or evacuation has released its reservation, so request it again instead.
@@ -126,8 +129,9 @@ def retry_operation(ctx: ContextDep, caller: NodeOrAdminDep, uuid: IdPath) -> Op
 
 
 @router.post("/{uuid}/cancel", operation_id="operation_cancel", responses=errors(404, 409))
+@needs(Permission.MANAGE_NODE_WORK)
 @takes_dry_run
-def cancel_operation(ctx: ContextDep, caller: NodeOrAdminDep, uuid: IdPath) -> OperationAnswer:
+def cancel_operation(ctx: ContextDep, caller: CallerDep, uuid: IdPath) -> OperationAnswer:
     """Cancel an operation. For the admin or its node.
 
     If a worker holds it, that worker undoes it, unless it ends first. A delete, a running start, and a
@@ -138,8 +142,9 @@ def cancel_operation(ctx: ContextDep, caller: NodeOrAdminDep, uuid: IdPath) -> O
 
 
 @router.post("/{uuid}/finish", operation_id="operation_finish", responses=errors(404, 409))
+@needs(Permission.MANAGE_CLUSTER)
 @takes_dry_run
-def finish_operation(ctx: ContextDep, caller: AdminDep, uuid: IdPath, body: FinishBody = AT_ONCE) -> OperationAnswer:
+def finish_operation(ctx: ContextDep, caller: CallerDep, uuid: IdPath, body: FinishBody = AT_ONCE) -> OperationAnswer:
     """Tell a migration to finish now. Once the disks are copied, the guest pauses until its memory has arrived."""
     operation = _visible(ctx, caller, uuid)
     return _answer(ctx, finish_migration.finish(ctx, operation, body.max_pause_seconds, by=caller.by))

@@ -9,16 +9,16 @@ from fastapi import Request
 from fastapi.routing import APIRoute
 from pydantic import Field
 from starlette.responses import JSONResponse, Response
-from starlette.routing import Route
 
 from fleet.api import manual, novnc, xterm
-from fleet.api.dependencies import CallerDep, refuses_tenants
-from fleet.api.read_only import access_to, reads_only
+from fleet.api.access import access_to, needs, public_route
+from fleet.api.dependencies import CallerDep
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel
+from fleet.model.access.permissions import Permission
+from fleet.model.access.rights import Role
 from fleet.model.errors import NoSuch
 from fleet.release import RELEASE
-from fleet.services.access.authentication import Caller
 
 router = make_router("namespaces", "")
 ROOT: Final = Path(__file__).parents[2] / "web"
@@ -59,34 +59,36 @@ MANUAL_HEADERS: Final = HEADERS | {
 class PermissionsAnswer(ResponseModel):
     namespace: str
     key: str = Field(description="The name of the key behind the token")
+    role: Role
+    tag: str | None = Field(description="If set, only the guests with this tag exist for the caller")
+    permissions: list[Permission]
     admin: bool = Field(description="Only the admin sees other namespaces and sets fields marked admin only")
-    read_only: bool = Field(description="If so, `routes` leaves out those of which it may only ask for a dry run")
-    routes: list[str] = Field(description="such as `POST /instances/{uuid}/stop`")
+    read_only: bool = Field(description="Whether its role is `viewer`")
+    routes: list[str] = Field(
+        description="Such as `POST /instances/{uuid}/stop`; without those that it may only preview"
+    )
 
 
 @router.get("/auth/permissions", operation_id="permission_list")
-@reads_only
+@needs(Permission.READ_BASICS)
 async def permissions(request: Request, caller: CallerDep) -> PermissionsAnswer:
-    """List the routes that the caller may use."""
+    """Show the caller's role and permissions, and the routes that it may use."""
     routes = [
         f"{method} {route.path}"
         for route in request.app.routes
-        if isinstance(route, APIRoute) and _may_use(caller, route)
+        if isinstance(route, APIRoute) and caller.may(access_to(route.endpoint).permission)
         for method in route.methods or ()
     ]
     return PermissionsAnswer(
         namespace=caller.namespace,
         key=caller.key,
-        admin=caller.is_admin,
-        read_only=caller.read_only,
+        role=caller.rights.role,
+        tag=caller.rights.tag_text,
+        permissions=[permission for permission in Permission if caller.may(permission)],
+        admin=caller.may(Permission.READ_CLUSTER),
+        read_only=caller.rights.role is Role.VIEWER,
         routes=sorted(routes),
     )
-
-
-def _may_use(caller: Caller, route: APIRoute) -> bool:
-    if caller.read_only and access_to(route.endpoint) != "yes":
-        return False
-    return caller.is_admin or not refuses_tenants(route.dependant)
 
 
 async def _read_xterm(request: Request) -> xterm.Files | None:
@@ -128,16 +130,16 @@ def _manual_file(request: Request) -> Response:
     return Response(manual.content(name), 200, MANUAL_HEADERS, manual.MEDIA_TYPES[Path(name).suffix])
 
 
-router.routes.append(Route(f"{MANUAL_PAGE}{{name:path}}", _manual_file))
-router.routes.append(Route(f"{SCREEN_PAGE}status", _screen_status))
-router.routes.append(Route(f"{SCREEN_PAGE}novnc/{{name:path}}", _novnc_module))
-router.routes.append(Route(f"{TERMINAL_PAGE}status", _terminal_status))
-router.routes.append(Route(f"{TERMINAL_PAGE}xterm.js", _xterm_file))
-router.routes.append(Route(f"{TERMINAL_PAGE}xterm.css", _xterm_file))
+router.routes.append(public_route(f"{MANUAL_PAGE}{{name:path}}", _manual_file))
+router.routes.append(public_route(f"{SCREEN_PAGE}status", _screen_status))
+router.routes.append(public_route(f"{SCREEN_PAGE}novnc/{{name:path}}", _novnc_module))
+router.routes.append(public_route(f"{TERMINAL_PAGE}status", _terminal_status))
+router.routes.append(public_route(f"{TERMINAL_PAGE}xterm.js", _xterm_file))
+router.routes.append(public_route(f"{TERMINAL_PAGE}xterm.css", _xterm_file))
 for _file in sorted(ROOT.rglob("*")):
     if _file.suffix in MEDIA_TYPES:
         _path = f"/{_file.relative_to(ROOT)}".removesuffix("index.html")
         _headers = FRAME_HEADERS.get(_path, SCREEN_FILE_HEADERS if _path.startswith(SCREEN_PAGE) else HEADERS)
         _content = _file.read_bytes().replace(b"{{release}}", RELEASE.encode())  # so that the page knows its own
         _response = Response(_content, 200, _headers, MEDIA_TYPES[_file.suffix])
-        router.routes.append(Route(_path, _response, methods=["GET"]))
+        router.routes.append(public_route(_path, _response, methods=["GET"]))

@@ -8,15 +8,16 @@ from fastapi import Query, Request
 from pydantic import BaseModel, Field, PlainValidator, ValidationError, ValidationInfo, field_validator
 from starlette.responses import Response
 
+from fleet.api.access import needs
 from fleet.api.dependencies import CallerDep, ContextDep, InstanceReference, resolve_instance
 from fleet.api.paging import Paging
 from fleet.api.problems import BriefAnswer, RemedyAnswer, errors
-from fleet.api.read_only import reads_only
 from fleet.api.routers.instances import require_right_to_identity, sees_nodes, visible_instance
 from fleet.api.routers.rebalance import room_answer
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, json_response
 from fleet.api.throttles import CpuThrottle
+from fleet.model.access.permissions import Permission
 from fleet.model.body_problems import StrictModel, problems_of
 from fleet.model.capacity.resources import AMOUNT_MAX
 from fleet.model.custom_resources import REQUESTED_MAX, RequestedChanges, parse_pairs
@@ -163,7 +164,7 @@ class StagesAnswer(ResponseModel):
 
 
 @router.post("/explain", operation_id="placement_explain", response_model=DecisionAnswer, responses=errors(404, 409))
-@reads_only
+@needs(Permission.READ_NAMESPACE)
 async def explain_placement(request: Request, ctx: ContextDep, caller: CallerDep, body: ExplainBody) -> Response:
     """Explain where a new, resized or moved instance would go, and why not elsewhere. A refusal is a 200 too."""
 
@@ -183,9 +184,9 @@ async def explain_placement(request: Request, ctx: ContextDep, caller: CallerDep
                 huge_pages_mb=body.huge_pages_mb,
                 node=body.node,
                 destinations=body.destinations,
-                replaces_devices=caller.is_admin,
+                replaces_devices=caller.may(Permission.CHOOSE_NODES),
                 names_nodes=sees_nodes(ctx, caller),
-                may_choose_node=caller.is_admin,
+                may_choose_node=caller.may(Permission.CHOOSE_NODES),
             )
             with checked_stop_advice(partial(explain_change, as_stopped=True)):
                 result = explain_change()
@@ -197,11 +198,13 @@ async def explain_placement(request: Request, ctx: ContextDep, caller: CallerDep
             namespace = namespaces.target(ctx.database, caller, body.namespace)
             result = explain(ctx, namespace, body)
             answer = result.as_dict(NODES_SHOWN_MAX)
-            if result.decision.refused and caller.is_admin:
+            if result.decision.refused and caller.may(Permission.CHOOSE_NODES):
                 answer |= room_answer(ctx, namespace, body, quick=False)
             nodes = [body.placement.node]
             image = body.image
-        nearest = misspellings.of_refusal(ctx, result.decision.code, nodes, image, is_admin=caller.is_admin)
+        nearest = misspellings.of_refusal(
+            ctx, result.decision.code, nodes, image, is_admin=caller.may(Permission.SEE_NODES)
+        )
         answer["summary"] += did_you_mean(nearest)
         if brief := brief_of(result.decision):
             answer["brief"] = brief._asdict()
@@ -214,8 +217,8 @@ async def explain_placement(request: Request, ctx: ContextDep, caller: CallerDep
 
 
 @router.get("/stages", operation_id="placement_stages")
-@reads_only
-async def list_stages(caller: CallerDep) -> StagesAnswer:
+@needs(Permission.READ_BASICS)
+async def list_stages() -> StagesAnswer:
     """List the stages in their order, with plain words for them and for their reasons."""
     stages = [
         StageAnswer(
@@ -229,7 +232,7 @@ async def list_stages(caller: CallerDep) -> StagesAnswer:
 
 
 @router.get("/capacity", operation_id="placement_capacity", response_model=ShapeAnswer, responses=errors(404))
-@reads_only
+@needs(Permission.READ_NAMESPACE)
 async def capacity_of_a_shape(
     request: Request, ctx: ContextDep, caller: CallerDep, query: Annotated[ShapeQuery, Query()]
 ) -> Response:

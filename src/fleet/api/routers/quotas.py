@@ -4,15 +4,16 @@ from typing import Final
 
 from pydantic import Field
 
-from fleet.api.dependencies import AdminDep, CallerDep, ContextDep
+from fleet.api.access import needs
+from fleet.api.dependencies import CallerDep, ContextDep
 from fleet.api.dry_run import takes_dry_run
 from fleet.api.expected_body import NOTHING_EXPECTED, ExpectedBody
 from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors
-from fleet.api.read_only import reads_only
 from fleet.api.routers.claims import Limit
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp, source
+from fleet.model.access.permissions import Permission
 from fleet.model.body_problems import StrictModel
 from fleet.model.capacity.quota import Quota, only_resources
 from fleet.model.custom_resources import QuotaChanges
@@ -65,7 +66,7 @@ def _answer(quota: Quota) -> QuotaAnswer:
 
 
 @router.get("/quotas", operation_id="quota_list")
-@reads_only
+@needs(Permission.READ_NAMESPACE)
 def list_quotas(ctx: ContextDep, caller: CallerDep, paging: PagingQuery) -> Page[QuotaAnswer]:
     """List the quotas by namespace. A tenant sees only its own."""
     found = quotas.listing(ctx.database, caller, paging.limit + 1, paging.last_name())
@@ -73,15 +74,16 @@ def list_quotas(ctx: ContextDep, caller: CallerDep, paging: PagingQuery) -> Page
 
 
 @router.get(OF_NAMESPACE, operation_id="quota_show", responses=errors(404))
-@reads_only
+@needs(Permission.READ_NAMESPACE)
 def show_quota(ctx: ContextDep, caller: CallerDep, namespace: str) -> QuotaAnswer:
     """Show the quota of a namespace, with its use."""
     return _answer(quotas.get(ctx.database, caller, namespace))
 
 
 @router.put(OF_NAMESPACE, operation_id="quota_replace", responses=errors(404, 409))
+@needs(Permission.MANAGE_CLUSTER)
 @takes_dry_run
-def replace_quota(ctx: ContextDep, caller: AdminDep, namespace: str, body: QuotaBody) -> QuotaAnswer:
+def replace_quota(ctx: ContextDep, caller: CallerDep, namespace: str, body: QuotaBody) -> QuotaAnswer:
     """Give a namespace exactly these limits. A limit below the use is accepted with a warning, and stops growth."""
     quota = quotas.set_limits(
         ctx.database, caller, namespace, body.sizes, body.limit_resources, keeps_others=False, expected=body.expected
@@ -90,8 +92,9 @@ def replace_quota(ctx: ContextDep, caller: AdminDep, namespace: str, body: Quota
 
 
 @router.patch(OF_NAMESPACE, operation_id="quota_set", responses=errors(404, 409))
+@needs(Permission.MANAGE_CLUSTER)
 @takes_dry_run
-def set_quota(ctx: ContextDep, caller: AdminDep, namespace: str, body: QuotaBody) -> QuotaAnswer:
+def set_quota(ctx: ContextDep, caller: CallerDep, namespace: str, body: QuotaBody) -> QuotaAnswer:
     """Set or remove the given limits, and keep the others. A namespace without a quota gets one."""
     quota = quotas.set_limits(
         ctx.database, caller, namespace, body.sizes, body.limit_resources, keeps_others=True, expected=body.expected
@@ -100,9 +103,10 @@ def set_quota(ctx: ContextDep, caller: AdminDep, namespace: str, body: QuotaBody
 
 
 @router.delete(OF_NAMESPACE, operation_id="quota_unset", responses=errors(404, 409))
+@needs(Permission.MANAGE_CLUSTER)
 @takes_dry_run
 def unset_quota(
-    ctx: ContextDep, caller: AdminDep, namespace: str, body: ExpectedBody = NOTHING_EXPECTED
+    ctx: ContextDep, caller: CallerDep, namespace: str, body: ExpectedBody = NOTHING_EXPECTED
 ) -> QuotaAnswer:
     """Remove the quota of a namespace. Returns it as it was."""
     return _answer(quotas.unset(ctx.database, caller, namespace, expected=body.expected))

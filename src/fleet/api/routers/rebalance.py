@@ -5,11 +5,12 @@ from typing import Any, Final
 from pydantic import Field
 from starlette.responses import Response
 
-from fleet.api.dependencies import AdminDep, ContextDep
-from fleet.api.read_only import has_dry_run
+from fleet.api.access import needs
+from fleet.api.dependencies import CallerDep, ContextDep
 from fleet.api.routers.tasks import START_RESPONSES, DeadlineSeconds, TaskAnswer, move_answer, start_answer
 from fleet.api.routing import make_router
 from fleet.ledger.records.task_state import tasks
+from fleet.model.access.permissions import Permission
 from fleet.model.body_problems import StrictModel
 from fleet.model.errors import InvalidRequest
 from fleet.model.request import InstanceRequest
@@ -45,8 +46,8 @@ def room_answer(ctx: Context, namespace: str, request: InstanceRequest, *, quick
 
 
 @router.post("", operation_id="cluster_rebalance", status_code=202, responses=START_RESPONSES)
-@has_dry_run
-def rebalance(ctx: ContextDep, caller: AdminDep, response: Response, body: RebalanceBody = DEFAULTS) -> TaskAnswer:
+@needs(Permission.MANAGE_CLUSTER, has_preview=True)
+def rebalance(ctx: ContextDep, caller: CallerDep, response: Response, body: RebalanceBody = DEFAULTS) -> TaskAnswer:
     """Repair broken rules, then move instances from fuller nodes to emptier ones. Only one run is allowed at a time.
 
     The task adds `imbalance_before`, `cpu_spread_before` and `memory_spread_before` as fractions, and `broken_before`,

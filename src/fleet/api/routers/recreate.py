@@ -5,16 +5,17 @@ from fastapi import Request
 from pydantic import Field
 from starlette.responses import Response
 
+from fleet.api.access import needs
 from fleet.api.dependencies import CallerDep, ContextDep, RetryKeyDep
 from fleet.api.instance_schemas import CreatedAnswer
 from fleet.api.problems import errors
-from fleet.api.read_only import has_dry_run
 from fleet.api.routers.disk_snapshots import find_snapshot
 from fleet.api.routers.instances import refusal_response, sees_nodes
 from fleet.api.routers.placements import NODES_SHOWN_MAX, DecisionAnswer
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, json_response
 from fleet.api.throttles import CpuThrottle
+from fleet.model.access.permissions import Permission
 from fleet.model.body_problems import StrictModel
 from fleet.model.request import Name
 from fleet.placement.explain.brief import brief_of
@@ -51,7 +52,7 @@ class RecreatePreview(ResponseModel):
     response_model=RecreatedAnswer,
     responses={200: {"model": RecreatePreview, "description": "A dry run"}, **errors(404, 409, 422, 507)},
 )
-@has_dry_run
+@needs(Permission.MANAGE_GUESTS, has_preview=True)
 async def recreate_instance(
     request: Request, ctx: ContextDep, caller: CallerDep, key: RetryKeyDep, body: RecreateBody
 ) -> Response:

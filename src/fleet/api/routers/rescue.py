@@ -5,6 +5,7 @@ from typing import Annotated
 from pydantic import AfterValidator, Field
 from starlette.responses import Response
 
+from fleet.api.access import needs
 from fleet.api.dependencies import CallerDep, ContextDep, InstancePath
 from fleet.api.dry_run import takes_dry_run
 from fleet.api.instance_schemas import AcceptedAnswer
@@ -12,6 +13,7 @@ from fleet.api.problems import errors
 from fleet.api.routers.instances import refusal_response, sees_nodes
 from fleet.api.routing import make_router
 from fleet.api.schemas import json_response
+from fleet.model.access.permissions import Permission
 from fleet.model.body_problems import StrictModel
 from fleet.model.instances.ssh_key import SSH_KEYS_MAX, parse_ssh_keys
 from fleet.model.request import Name
@@ -35,6 +37,7 @@ class RescueBody(StrictModel):
     response_model=AcceptedAnswer,
     responses=errors(404, 409, 507),
 )
+@needs(Permission.MANAGE_GUESTS)
 @takes_dry_run
 def rescue(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: RescueBody) -> Response:
     """Boot a stopped guest from a temporary disk, which is charged in the pool of its root disk. A stop ends this.

@@ -6,13 +6,14 @@ from fastapi import Query, Request
 from pydantic import Field
 from starlette.responses import Response
 
+from fleet.api.access import needs
 from fleet.api.dependencies import CallerDep, ContextDep, InstanceReference, resolve_instance
 from fleet.api.paging import Page, Paging
 from fleet.api.problems import errors
-from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, json_response
 from fleet.api.throttles import CpuThrottle
+from fleet.model.access.permissions import Permission
 from fleet.model.base.json_schemas import DocumentedAs, RuleShape
 from fleet.model.request import Name
 from fleet.services.access import namespaces
@@ -52,7 +53,7 @@ class RuleCheckAnswer(Page[BrokenConstraintAnswer]):
 
 
 @router.get("/check", operation_id="rule_check", response_model=RuleCheckAnswer, responses=errors(404))
-@reads_only
+@needs(Permission.READ_NAMESPACE)
 async def check_rules(
     request: Request, ctx: ContextDep, caller: CallerDep, query: Annotated[RuleSearch, Query()]
 ) -> Response:

@@ -12,6 +12,7 @@ from fastapi.security.utils import get_authorization_scheme_param
 from pydantic import Field
 from starlette.responses import Response
 
+from fleet.api.access import needs
 from fleet.api.dependencies import CallerDep, ContextDep, InstancePath
 from fleet.api.overload import release_place
 from fleet.api.problems import errors
@@ -19,6 +20,7 @@ from fleet.api.routers.instances import visible_instance
 from fleet.api.routing import make_router
 from fleet.api.snapshot_streams import BINARY
 from fleet.api.throttles import ScreenRequests
+from fleet.model.access.permissions import Permission
 from fleet.model.body_problems import StrictModel
 from fleet.model.console import keyboard
 from fleet.model.console.keyboard import KeyPress
@@ -63,6 +65,7 @@ class KeysBody(StrictModel):
         **errors(404, 409),
     },
 )
+@needs(Permission.USE_CONSOLES)
 async def screenshot(
     request: Request,
     ctx: ContextDep,
@@ -85,6 +88,7 @@ async def screenshot(
 
 
 @router.post("/{uuid}/keys", operation_id="instance_keys", status_code=204, responses=errors(404, 409))
+@needs(Permission.USE_CONSOLES)
 async def keys(request: Request, ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: KeysBody) -> None:
     """Type a text, then press keys, on a running guest's keyboard. The answer comes after the last press.
 

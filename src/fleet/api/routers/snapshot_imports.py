@@ -11,11 +11,13 @@ from pydantic import Field
 from starlette.requests import Request
 from starlette.responses import Response
 
+from fleet.api.access import needs
 from fleet.api.dependencies import CallerDep, ContextDep
 from fleet.api.problems import errors
 from fleet.api.routers.disk_snapshots import NewName, SnapshotAnswer, answer_of
 from fleet.api.routing import make_router
 from fleet.api.snapshot_streams import FILE_CONTENT, receive
+from fleet.model.access.permissions import Permission
 from fleet.model.base.arch import AMD64, ARM64, effective_arch
 from fleet.model.body_problems import StrictModel
 from fleet.model.capacity.resources import AMOUNT_MAX
@@ -90,6 +92,7 @@ def _new_import(ctx: Context, caller: Caller, options: ImportSettings) -> import
 @router.post(
     "/check", operation_id="snapshot_import_check", status_code=204, response_class=Response, responses=errors(404, 409)
 )
+@needs(Permission.MANAGE_SNAPSHOTS)
 async def check_import(ctx: ContextDep, caller: CallerDep, body: ImportOptions) -> None:
     """Ask whether an import could begin now, before its files are converted. Nothing is reserved."""
     wanted = await run_sync(_new_import, ctx, caller, body)
@@ -97,6 +100,7 @@ async def check_import(ctx: ContextDep, caller: CallerDep, body: ImportOptions) 
 
 
 @router.post("", operation_id="snapshot_import", status_code=201, responses=errors(404, 409))
+@needs(Permission.MANAGE_SNAPSHOTS)
 async def begin_import(ctx: ContextDep, caller: CallerDep, body: ImportBody) -> SnapshotAnswer:
     """Reserve a snapshot's name and space. Upload each disk, and complete it. A repeat returns the same import."""
     wanted = await run_sync(_new_import, ctx, caller, body)
@@ -119,6 +123,7 @@ async def begin_import(ctx: ContextDep, caller: CallerDep, body: ImportBody) -> 
     responses=errors(404, 409),
     openapi_extra={"requestBody": {"required": True, **FILE_CONTENT}},
 )
+@needs(Permission.MANAGE_SNAPSHOTS)
 async def upload_disk(request: Request, ctx: ContextDep, caller: CallerDep, uuid: ImportPath, disk: DiskPath) -> None:
     """Send one file of an import, with the size and SHA-256 that were announced."""
     snapshot = await run_sync(imports.find, ctx.database, str(uuid), caller.scope)
@@ -134,6 +139,7 @@ async def upload_disk(request: Request, ctx: ContextDep, caller: CallerDep, uuid
     responses=errors(404, 409),
     openapi_extra={"requestBody": {"required": True, **FILE_CONTENT}},
 )
+@needs(Permission.MANAGE_SNAPSHOTS)
 async def upload_variables(request: Request, ctx: ContextDep, caller: CallerDep, uuid: ImportPath) -> None:
     """Send the UEFI variables of an import, with the size and SHA-256 that were announced."""
     snapshot = await run_sync(imports.find, ctx.database, str(uuid), caller.scope)
@@ -142,6 +148,7 @@ async def upload_variables(request: Request, ctx: ContextDep, caller: CallerDep,
 
 
 @router.post("/{uuid}/complete", operation_id="snapshot_import_complete", responses=errors(404, 409))
+@needs(Permission.MANAGE_SNAPSHOTS)
 async def complete_import(ctx: ContextDep, caller: CallerDep, uuid: ImportPath) -> SnapshotAnswer:
     """Check the uploaded files, and make the snapshot ready."""
     snapshot = await run_sync(imports.find, ctx.database, str(uuid), caller.scope)

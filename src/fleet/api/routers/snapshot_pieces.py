@@ -12,10 +12,12 @@ from fastapi import Path, Query
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response, StreamingResponse
 
-from fleet.api.dependencies import ContextDep, NodeOrAdminDep
+from fleet.api.access import needs
+from fleet.api.dependencies import CallerDep, ContextDep
 from fleet.api.protocol import UPLOAD
 from fleet.api.routers.snapshot_transfers import LeaseNumber, node_scope
 from fleet.api.routing import make_router
+from fleet.model.access.permissions import Permission
 from fleet.model.errors import FleetError
 from fleet.model.input_errors import invalid
 from fleet.services.disk_snapshots.pieces import PIECE_BYTES_MAX, Sent
@@ -32,10 +34,11 @@ Bytes = Annotated[int, Query(ge=0, le=2**62)]
 
 
 @router.put("/{part}/pieces", include_in_schema=False, openapi_extra={"requestBody": {"required": True}})
+@needs(Permission.WORK_AS_NODE)
 async def upload_piece(
     request: Request,
     ctx: ContextDep,
-    caller: NodeOrAdminDep,
+    caller: CallerDep,
     uuid: str,
     part: Part,
     *,
@@ -60,9 +63,10 @@ async def upload_piece(
 
 
 @router.post("/{part}/read-back", include_in_schema=False)
+@needs(Permission.WORK_AS_NODE)
 async def read_back(
     ctx: ContextDep,
-    caller: NodeOrAdminDep,
+    caller: CallerDep,
     uuid: str,
     part: Part,
     *,

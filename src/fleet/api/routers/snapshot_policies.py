@@ -7,17 +7,18 @@ from fastapi import Query
 from pydantic import AfterValidator, Field
 from starlette.responses import Response
 
+from fleet.api.access import needs
 from fleet.api.dependencies import CallerDep, ContextDep
 from fleet.api.dry_run import takes_dry_run
 from fleet.api.expected_body import NOTHING_EXPECTED, ExpectedBody
 from fleet.api.paging import Page, Paging, PagingQuery
 from fleet.api.problems import errors
-from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.records.instance_queries.instance_search import UUID_FILTERS_MAX
 from fleet.ledger.records.snapshots import coverage, disk_snapshots, snapshot_policies
+from fleet.model.access.permissions import Permission
 from fleet.model.base.daily_window import DailyWindow
 from fleet.model.base.json_schemas import without_defaults
 from fleet.model.body_problems import StrictModel
@@ -105,7 +106,7 @@ def _missing(scope: str, problem: str) -> NotFound:
 
 
 @router.get("/snapshot-policies", operation_id="snapshot_policy_list")
-@reads_only
+@needs(Permission.READ_BASICS)
 def list_policies(ctx: ContextDep, caller: CallerDep, query: PagingQuery) -> Page[SnapshotPolicyAnswer]:
     """List the snapshot policies, the cluster's first. A tenant sees that and its own."""
     after = CLUSTER if query.cursor == CLUSTER else query.last_name()
@@ -115,7 +116,7 @@ def list_policies(ctx: ContextDep, caller: CallerDep, query: PagingQuery) -> Pag
 
 
 @router.get("/snapshot-policy", operation_id="snapshot_policy_show", responses=errors(404))
-@reads_only
+@needs(Permission.READ_BASICS)
 def show_policy(ctx: ContextDep, caller: CallerDep, namespace: Owner = None) -> SnapshotPolicyAnswer:
     """Show the snapshot policy that applies: a namespace's own, or else the cluster's."""
     db = ctx.database
@@ -127,6 +128,7 @@ def show_policy(ctx: ContextDep, caller: CallerDep, namespace: Owner = None) -> 
 
 
 @router.patch("/snapshot-policy", operation_id="snapshot_policy_set", responses=errors(404, 409))
+@needs(Permission.MANAGE_SNAPSHOTS)
 @takes_dry_run
 def set_policy(
     ctx: ContextDep, caller: CallerDep, body: SnapshotPolicyBody, namespace: Owner = None
@@ -147,6 +149,7 @@ def set_policy(
     response_class=Response,
     responses=errors(404, 409),
 )
+@needs(Permission.MANAGE_SNAPSHOTS)
 @takes_dry_run
 def unset_policy(
     ctx: ContextDep, caller: CallerDep, namespace: Owner = None, body: ExpectedBody = NOTHING_EXPECTED
@@ -159,7 +162,7 @@ def unset_policy(
 
 
 @router.get("/snapshot-coverage", operation_id="snapshot_coverage", responses=errors(404))
-@reads_only
+@needs(Permission.READ_GUESTS)
 def list_coverage(
     ctx: ContextDep, caller: CallerDep, query: Annotated[CoverageSearch, Query()]
 ) -> Page[GuestCoverageAnswer]:

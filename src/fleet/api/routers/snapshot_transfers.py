@@ -8,11 +8,12 @@ from anyio.to_thread import run_sync
 from fastapi import Path, Query
 from starlette.responses import Response
 
-from fleet.api.dependencies import ContextDep, NodeOrAdminDep
+from fleet.api.access import needs
+from fleet.api.dependencies import CallerDep, ContextDep
 from fleet.api.routing import make_router
 from fleet.api.snapshot_streams import BINARY, FileId, RangeCount, RangeOffset, streamed
+from fleet.model.access.permissions import Permission
 from fleet.model.data_disks import NAME_PATTERN
-from fleet.model.errors import Forbidden
 from fleet.services.access import node_releases
 from fleet.services.access.authentication import Caller
 from fleet.services.base.calls import NodeScope
@@ -25,8 +26,7 @@ _threads: Final = CapacityLimiter(4)  # neither requests nor tenants' exports us
 
 
 def node_scope(ctx: Context, caller: Caller) -> NodeScope:
-    if not caller.node:  # a scope without a node would allow everything
-        raise Forbidden("this path needs a node's token")
+    assert caller.node  # a scope without a node would allow everything
     node_releases.require_own(caller)
     return NodeScope(ctx.database, ctx, caller.node, caller.node_id)
 
@@ -35,16 +35,18 @@ LeaseNumber = Annotated[int, Query(ge=0, le=2**62)]
 
 
 @router.get("/variables", include_in_schema=False)
-async def download_variables(ctx: ContextDep, caller: NodeOrAdminDep, uuid: str, lease: LeaseNumber) -> Response:
+@needs(Permission.WORK_AS_NODE)
+async def download_variables(ctx: ContextDep, caller: CallerDep, uuid: str, lease: LeaseNumber) -> Response:
     download = await run_sync(open_variables, node_scope(ctx, caller), Lease(uuid, lease), limiter=_threads)
     return streamed(download, _threads)
 
 
 @router.get("/disks/{disk}/files/{file}", include_in_schema=False)
+@needs(Permission.WORK_AS_NODE)
 async def download_range(
     *,
     ctx: ContextDep,
-    caller: NodeOrAdminDep,
+    caller: CallerDep,
     uuid: str,
     disk: Annotated[str, Path(pattern=f"^{NAME_PATTERN}$")],
     file: FileId,

@@ -3,12 +3,13 @@
 from pydantic import Field
 from starlette.responses import Response
 
-from fleet.api.dependencies import AdminDep, ContextDep
-from fleet.api.read_only import reads_only
+from fleet.api.access import needs
+from fleet.api.dependencies import CallerDep, ContextDep
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp, source
 from fleet.ledger.nodes import spawns
 from fleet.ledger.nodes.spawns import SpawnState
+from fleet.model.access.permissions import Permission
 
 router = make_router("admin", "/admin/spawns")
 
@@ -35,13 +36,14 @@ class SpawnsAnswer(ResponseModel):
 
 
 @router.get("", operation_id="spawn_list")
-@reads_only
-def list_spawns(ctx: ContextDep, _caller: AdminDep) -> SpawnsAnswer:
+@needs(Permission.READ_CLUSTER)
+def list_spawns(ctx: ContextDep) -> SpawnsAnswer:
     """List the latest request for a new node in each pool."""
     return SpawnsAnswer(items=[SpawnAnswer.of(spawn) for spawn in spawns.listing(ctx.database)])
 
 
 @router.delete("/failed", operation_id="spawn_clear_failed", status_code=204, response_class=Response)
-def clear_failed_spawns(ctx: ContextDep, caller: AdminDep) -> None:
+@needs(Permission.MANAGE_CLUSTER)
+def clear_failed_spawns(ctx: ContextDep, caller: CallerDep) -> None:
     """Forget the failed requests, so that their pools may ask for a node again at once."""
     spawns.clear_failed(ctx.database, by=caller.by)

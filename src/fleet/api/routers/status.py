@@ -8,11 +8,12 @@ from anyio.to_thread import run_sync
 from fastapi import Request
 from pydantic import Field
 
-from fleet.api.dependencies import AdminDep, ContextDep
-from fleet.api.read_only import reads_only
+from fleet.api.access import needs
+from fleet.api.dependencies import ContextDep
 from fleet.api.routers.attention import ConditionAnswer
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp
+from fleet.model.access.permissions import Permission
 from fleet.services.base.context import Context
 from fleet.services.conditions import beside_checks
 from fleet.services.monitoring import attention, expiring
@@ -70,8 +71,8 @@ class StatusAnswer(ResponseModel):
 
 
 @router.get("", operation_id="status_show")
-@reads_only
-async def show_status(request: Request, ctx: ContextDep, caller: AdminDep) -> StatusAnswer:
+@needs(Permission.READ_CLUSTER)
+async def show_status(request: Request, ctx: ContextDep) -> StatusAnswer:
     """Show the conditions, and whether the fleet would recover by itself from the loss of any one host."""
     state = request.app.state
     return await run_sync(_answer, ctx, state.status_reader, state.guest_backups_reader, limiter=_reports)

@@ -2,12 +2,13 @@
 
 from pydantic import Field
 
-from fleet.api.dependencies import CallerDep, ContextDep
+from fleet.api.access import needs
+from fleet.api.dependencies import ContextDep
 from fleet.api.paging import Page
-from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel
 from fleet.ledger.nodes import supplies
+from fleet.model.access.permissions import Permission
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.storage.storage_pools import pool_of
 
@@ -20,8 +21,8 @@ class StoragePoolAnswer(ResponseModel):
 
 
 @router.get("", operation_id="storage_pool_list")
-@reads_only
-def list_pools(ctx: ContextDep, caller: CallerDep) -> Page[StoragePoolAnswer]:
+@needs(Permission.READ_BASICS)
+def list_pools(ctx: ContextDep) -> Page[StoragePoolAnswer]:
     """List the storage pools that at least one node has, `default` first."""
     further = sorted(filter(None, map(pool_of, supplies.declared_names(ctx.database))))
     new_disks_pool = ctx.configuration().new_disks_pool

@@ -5,10 +5,10 @@ from fastapi import Request
 from pydantic import Field
 from starlette.responses import Response
 
-from fleet.api.dependencies import AdminDep, ContextDep, InstancePath, RetryKeyDep
+from fleet.api.access import needs
+from fleet.api.dependencies import CallerDep, ContextDep, InstancePath, RetryKeyDep
 from fleet.api.instance_schemas import CreatedAnswer
 from fleet.api.problems import errors
-from fleet.api.read_only import has_dry_run
 from fleet.api.routers.instances import refusal_response
 from fleet.api.routers.placements import NODES_SHOWN_MAX, DecisionAnswer
 from fleet.api.routing import make_router
@@ -16,6 +16,7 @@ from fleet.api.schemas import ResponseModel, json_response
 from fleet.api.throttles import CpuThrottle
 from fleet.ledger import takeovers
 from fleet.ledger.plan import Takeover
+from fleet.model.access.permissions import Permission
 from fleet.model.body_problems import StrictModel
 from fleet.model.request import InstanceRequest
 from fleet.placement.explain.brief import brief_of
@@ -44,7 +45,8 @@ class TakeoverPreview(ResponseModel):
 
 
 @router.get("/{uuid}/definition", operation_id="instance_definition", responses=errors(404, 409))
-def show_definition(ctx: ContextDep, _caller: AdminDep, uuid: InstancePath) -> DefinitionAnswer:
+@needs(Permission.MANAGE_CLUSTER)
+def show_definition(ctx: ContextDep, uuid: InstancePath) -> DefinitionAnswer:
     """Ask the node for the libvirt definition of an adopted guest."""
     return DefinitionAnswer.of(adopted_definition(ctx, uuid))
 
@@ -56,9 +58,9 @@ def show_definition(ctx: ContextDep, _caller: AdminDep, uuid: InstancePath) -> D
     response_model=CreatedAnswer,
     responses={200: {"model": TakeoverPreview, "description": "A dry run"}, **errors(404, 409, 422, 507)},
 )
-@has_dry_run
+@needs(Permission.MANAGE_CLUSTER, has_preview=True)
 async def take_over_instance(
-    request: Request, ctx: ContextDep, caller: AdminDep, key: RetryKeyDep, uuid: InstancePath, body: TakeoverBody
+    request: Request, ctx: ContextDep, caller: CallerDep, key: RetryKeyDep, uuid: InstancePath, body: TakeoverBody
 ) -> Response:
     """Create the instance that replaces a stopped, adopted guest. It may have that guest's name and addresses.
 

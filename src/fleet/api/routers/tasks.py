@@ -5,15 +5,16 @@ from typing import Annotated, Any, Final
 from pydantic import BaseModel, Field
 from starlette.responses import Response
 
-from fleet.api.dependencies import AdminDep, ContextDep
+from fleet.api.access import needs
+from fleet.api.dependencies import CallerDep, ContextDep
 from fleet.api.dry_run import takes_dry_run
 from fleet.api.id_paths import IdPath, resolve_id
 from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors
-from fleet.api.read_only import reads_only
 from fleet.api.routing import make_router
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, source
 from fleet.ledger.records.task_state import tasks
+from fleet.model.access.permissions import Permission
 from fleet.model.request import Name
 from fleet.model.tasks.task import DEADLINE_SECONDS_MAX, Move, MoveState, Task, TaskKind, TaskState
 from fleet.services.tasks import steps
@@ -91,10 +92,9 @@ def start_answer(task: Task, response: Response) -> TaskAnswer:
 
 
 @router.get("", operation_id="task_list")
-@reads_only
+@needs(Permission.READ_CLUSTER)
 def list_tasks(
     ctx: ContextDep,
-    caller: AdminDep,
     paging: PagingQuery,
     state: TaskState | None = None,
     kind: TaskKind | None = None,
@@ -106,14 +106,15 @@ def list_tasks(
 
 
 @router.get("/{uuid}", operation_id="task_show", responses=errors(404))
-@reads_only
-def show_task(ctx: ContextDep, caller: AdminDep, uuid: IdPath) -> TaskAnswer:
+@needs(Permission.READ_CLUSTER)
+def show_task(ctx: ContextDep, uuid: IdPath) -> TaskAnswer:
     """Show a task with its moves."""
     return task_answer(steps.get(ctx, resolve_id(ctx, "task", uuid)))
 
 
 @router.post("/{uuid}/cancel", operation_id="task_cancel", responses=errors(404, 409))
+@needs(Permission.MANAGE_CLUSTER)
 @takes_dry_run
-def cancel_task(ctx: ContextDep, caller: AdminDep, uuid: IdPath) -> TaskAnswer:
+def cancel_task(ctx: ContextDep, caller: CallerDep, uuid: IdPath) -> TaskAnswer:
     """End a task and cancel its migrations. Instances that have moved stay on their new nodes."""
     return task_answer(steps.cancel(ctx, resolve_id(ctx, "task", uuid), by=caller.by))

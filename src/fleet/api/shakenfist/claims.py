@@ -7,8 +7,8 @@ from typing import Any, Final
 from fastapi import Request
 from starlette.responses import Response
 
-from fleet.api.dependencies import AdminDep, ContextDep, RetryKeyDep
-from fleet.api.read_only import reads_only
+from fleet.api.access import needs
+from fleet.api.dependencies import CallerDep, ContextDep, RetryKeyDep
 from fleet.api.routers import claims as own
 from fleet.api.routers.claims import ClaimAnswer, ClaimBody, ClaimFields
 from fleet.api.routing import make_router
@@ -16,6 +16,7 @@ from fleet.api.schemas import json_response
 from fleet.api.shakenfist import PREFIX
 from fleet.api.shakenfist.lists import PAGE, in_pages, whole_list
 from fleet.ledger.claims.claim_views import NEVER_US, ClaimView
+from fleet.model.access.permissions import Permission
 from fleet.services.access import claims
 
 router = make_router("shakenfist", PREFIX + "/auth/namespaces/{namespace}/claims")
@@ -31,8 +32,8 @@ def _document(claim: ClaimAnswer) -> dict[str, Any]:
 
 
 @router.get("")
-@reads_only
-async def list_claims(request: Request, ctx: ContextDep, caller: AdminDep, namespace: str) -> Response:
+@needs(Permission.READ_CLUSTER)
+async def list_claims(request: Request, ctx: ContextDep, caller: CallerDep, namespace: str) -> Response:
     def read_after(last: ClaimView | None) -> list[ClaimView]:
         return claims.listing(ctx.database, caller, namespace, PAGE, (last.created_at_us, last.uuid) if last else None)
 
@@ -43,23 +44,26 @@ async def list_claims(request: Request, ctx: ContextDep, caller: AdminDep, names
 
 
 @router.post("")
+@needs(Permission.MANAGE_CLUSTER)
 def create_claim(
-    ctx: ContextDep, caller: AdminDep, namespace: str, body: ClaimBody, retry_key: RetryKeyDep
+    ctx: ContextDep, caller: CallerDep, namespace: str, body: ClaimBody, retry_key: RetryKeyDep
 ) -> Response:
     return json_response(_document(own.create_claim(ctx, caller, namespace, body, retry_key, Response())))
 
 
 @router.get("/{uuid}")
-@reads_only
-def show_claim(ctx: ContextDep, caller: AdminDep, namespace: str, uuid: str) -> Response:
+@needs(Permission.READ_CLUSTER)
+def show_claim(ctx: ContextDep, caller: CallerDep, namespace: str, uuid: str) -> Response:
     return json_response(_document(own.show_claim(ctx, caller, namespace, uuid)))
 
 
 @router.put("/{uuid}")
-def update_claim(ctx: ContextDep, caller: AdminDep, namespace: str, uuid: str, body: ClaimFields) -> Response:
+@needs(Permission.MANAGE_CLUSTER)
+def update_claim(ctx: ContextDep, caller: CallerDep, namespace: str, uuid: str, body: ClaimFields) -> Response:
     return json_response(_document(own.update_claim(ctx, caller, namespace, uuid, body)))
 
 
 @router.delete("/{uuid}")
-def delete_claim(ctx: ContextDep, caller: AdminDep, namespace: str, uuid: str) -> Response:
+@needs(Permission.MANAGE_CLUSTER)
+def delete_claim(ctx: ContextDep, caller: CallerDep, namespace: str, uuid: str) -> Response:
     return json_response(_document(own.delete_claim(ctx, caller, namespace, uuid)))

@@ -7,6 +7,7 @@ from typing import Final, Literal
 from anyio.to_thread import run_sync
 from starlette.responses import Response
 
+from fleet.api.access import needs
 from fleet.api.dependencies import CallerDep, ContextDep
 from fleet.api.routers.instances import visible_instance
 from fleet.api.routing import make_router
@@ -17,6 +18,7 @@ from fleet.api.shakenfist.instances import ANYWHERE, Reference, Within, find, in
 from fleet.api.shakenfist.waiting import wait_for
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.requests import shakenfist_requests
+from fleet.model.access.permissions import Permission
 from fleet.model.body_problems import StrictModel
 from fleet.model.errors import Conflict, NoSuch
 from fleet.model.input_errors import invalid
@@ -55,6 +57,7 @@ async def _wait_behind_copies(ctx: Context, deletes: Sequence[AcceptedRequest]) 
 
 
 @router.delete("/instances/{uuid}")
+@needs(Permission.MANAGE_GUESTS)
 async def delete(ctx: ContextDep, caller: CallerDep, uuid: Reference, within: Within = ANYWHERE) -> Response:
     def request() -> AcceptedRequest:
         view = find(ctx, caller, uuid, within)
@@ -69,7 +72,7 @@ async def delete(ctx: ContextDep, caller: CallerDep, uuid: Reference, within: Wi
 
 
 def _all_deletable(ctx: Context, caller: Caller, namespace: str | None) -> list[str]:
-    if caller.is_admin and namespace is None:
+    if caller.may(Permission.MANAGE_CLUSTER) and namespace is None:
         raise invalid("namespace", "the admin must name the namespace whose instances are deleted")
     uuids: list[str] = []
     for views in pages(ctx, namespaces.target(ctx.database, caller, namespace)):
@@ -81,6 +84,7 @@ def _all_deletable(ctx: Context, caller: Caller, namespace: str | None) -> list[
 
 
 @router.delete("/instances")
+@needs(Permission.MANAGE_GUESTS)
 async def delete_all(ctx: ContextDep, caller: CallerDep, body: Everything) -> Response:
     """Delete a namespace's instances, or none if one of them may not be deleted."""
     deletes = []
@@ -98,6 +102,7 @@ async def delete_all(ctx: ContextDep, caller: CallerDep, body: Everything) -> Re
 
 @router.delete("/networks")
 @router.delete("/artifacts")
-async def delete_nothing(caller: CallerDep, body: Everything) -> Response:
+@needs(Permission.MANAGE_GUESTS)
+async def delete_nothing(body: Everything) -> Response:
     """`namespace clean` sends these after it has deleted the instances."""
     return json_response([])

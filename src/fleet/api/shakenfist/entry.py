@@ -4,9 +4,9 @@ from typing import Final
 
 from anyio.to_thread import run_sync
 from starlette.responses import PlainTextResponse
-from starlette.routing import Route
 from starlette.types import ASGIApp, Receive, Scope, Send
 
+from fleet.api.access import public_route
 from fleet.api.shakenfist import PREFIX
 
 # The client searches the root page for these words before it makes a call.
@@ -43,6 +43,6 @@ class _LazyRouter:
 
 
 ROUTES: Final = (
-    Route(PREFIX, PlainTextResponse(ROOT_PAGE), methods=["GET"]),
-    Route(PREFIX + "/{rest:path}", _LazyRouter()),
+    public_route(PREFIX, PlainTextResponse(ROOT_PAGE), methods=["GET"]),
+    public_route(PREFIX + "/{rest:path}", _LazyRouter()),  # each route behind it declares its own permission
 )

@@ -8,12 +8,14 @@ from fastapi import Request
 from pydantic import Field
 from starlette.responses import PlainTextResponse, Response
 
+from fleet.api.access import needs
 from fleet.api.dependencies import CallerDep, ContextDep, InstancePath
 from fleet.api.routers import instances as own
 from fleet.api.routing import make_router
 from fleet.api.schemas import json_response
 from fleet.api.shakenfist import PREFIX
 from fleet.api.shakenfist.waiting import WAIT_SECONDS_MAX, wait_for
+from fleet.model.access.permissions import Permission
 from fleet.model.body_problems import StrictModel
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import OperationKind
@@ -45,22 +47,26 @@ async def _change_power(ctx: Context, caller: Caller, uuid: str, kind: Operation
 
 
 @router.post("/poweron")
+@needs(Permission.CHANGE_POWER)
 async def power_on(ctx: ContextDep, caller: CallerDep, uuid: InstancePath) -> Response:
     return await _change_power(ctx, caller, uuid, OperationKind.START, force=False)
 
 
 @router.post("/poweroff")
+@needs(Permission.CHANGE_POWER)
 async def power_off(ctx: ContextDep, caller: CallerDep, uuid: InstancePath) -> Response:
     """Cut the power, as Shaken Fist does."""
     return await _change_power(ctx, caller, uuid, OperationKind.STOP, force=True)
 
 
 @router.post("/reboothard")
+@needs(Permission.CHANGE_POWER)
 async def reboot_hard(ctx: ContextDep, caller: CallerDep, uuid: InstancePath) -> Response:
     return await _change_power(ctx, caller, uuid, OperationKind.REBOOT, force=True)
 
 
 @router.post("/rebootsoft")
+@needs(Permission.CHANGE_POWER)
 def reboot_soft(ctx: ContextDep, caller: CallerDep, uuid: InstancePath) -> Response:
     """This does not wait, because the guest decides how long it takes."""
     change_power(ctx, uuid, caller.scope, OperationKind.REBOOT, by=caller.by)
@@ -68,6 +74,7 @@ def reboot_soft(ctx: ContextDep, caller: CallerDep, uuid: InstancePath) -> Respo
 
 
 @router.get("/consoledata")
+@needs(Permission.USE_CONSOLES)
 async def console_data(
     request: Request, ctx: ContextDep, caller: CallerDep, uuid: InstancePath, options: ConsoleOptions = LAST_LINES
 ) -> Response:

@@ -7,6 +7,7 @@ from uuid import UUID
 from fastapi import Path, Request
 from starlette.responses import Response
 
+from fleet.api.access import needs
 from fleet.api.dependencies import (
     CallerDep,
     ContextDep,
@@ -15,8 +16,7 @@ from fleet.api.dependencies import (
     RetryKeyDep,
     resolve_instance,
 )
-from fleet.api.read_only import reads_only
-from fleet.api.routers.instances import refusal_response, visible_instance
+from fleet.api.routers.instances import refusal_response, sees_nodes, visible_instance
 from fleet.api.routing import make_router
 from fleet.api.schemas import NO_STORE, json_response
 from fleet.api.shakenfist import PREFIX, instance_view
@@ -27,6 +27,7 @@ from fleet.ledger.records import instances
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.queue import copies
 from fleet.ledger.records.requests import shakenfist_requests
+from fleet.model.access.permissions import Permission
 from fleet.model.body_problems import StrictModel
 from fleet.model.errors import NoSuch
 from fleet.model.instances.guest_warnings import guest_warnings
@@ -61,7 +62,7 @@ ANYWHERE: Final = Within()
 
 def find(ctx: Context, caller: Caller, reference: UUID | str, within: Within) -> InstanceView:
     if within.namespace is not None:
-        namespaces.get(ctx.database, caller, within.namespace, deleted=caller.is_admin)
+        namespaces.get(ctx.database, caller, within.namespace, deleted=caller.may(Permission.READ_CLUSTER))
     view = visible_instance(ctx, caller, resolve_instance(ctx, caller, reference, within.namespace))
     if within.namespace not in {None, view.namespace}:
         raise NoSuch("instance")
@@ -72,9 +73,10 @@ def _documents(ctx: Context, caller: Caller, views: Sequence[InstanceView]) -> l
     uuids = [view.uuid for view in views]
     sent = shakenfist_requests.of_instances(ctx.database, uuids)
     waiting = copies.with_waiting_delete(ctx.database, uuids)
+    with_user_data = caller.may(Permission.READ_GUEST_DATA)
     return [
         instance_view.document(
-            view, sent.get(view.uuid), with_user_data=not caller.read_only, awaits_delete=view.uuid in waiting
+            view, sent.get(view.uuid), with_user_data=with_user_data, awaits_delete=view.uuid in waiting
         )
         for view in views
     ]
@@ -95,6 +97,7 @@ def pages(ctx: Context, namespace: str | None, state: str | None = None) -> Iter
 
 
 @router.post("/instances")
+@needs(Permission.MANAGE_GUESTS)
 def create(ctx: ContextDep, caller: CallerDep, body: CreateBody, retry_key: RetryKeyDep) -> Response:
     namespace = namespaces.target(ctx.database, caller, body.namespace)
     bases = {disk.base: image_of(ctx, disk.base) for disk in body.disk if disk.base}
@@ -102,14 +105,16 @@ def create(ctx: ContextDep, caller: CallerDep, body: CreateBody, retry_key: Retr
     request = body.request(images)
     created = create_instance(ctx, namespace, request, retry_key, shakenfist_request=body.record(images))
     if isinstance(created, Refusal):
-        nearest = misspellings.of_refusal(ctx, created.code, [body.placed_on], request.image, is_admin=caller.is_admin)
+        nearest = misspellings.of_refusal(
+            ctx, created.code, [body.placed_on], request.image, is_admin=caller.may(Permission.SEE_NODES)
+        )
         return refusal_response(ctx, created, nearest=nearest)
     warnings = [*created.warnings, *guest_warnings(request), *misspellings.tag_warnings(ctx, namespace, request)]
     return instance_response(ctx, caller, visible_instance(ctx, caller, created.uuid), warnings=warnings)
 
 
 @router.get("/instances")
-@reads_only
+@needs(Permission.READ_GUESTS)
 async def list_instances(request: Request, ctx: ContextDep, caller: CallerDep, options: ListOptions = LIVE) -> Response:
     def read() -> Iterator[dict[str, Any]]:
         listed: set[str] = set()  # one that is deleted meanwhile is in both lists
@@ -122,7 +127,7 @@ async def list_instances(request: Request, ctx: ContextDep, caller: CallerDep, o
 
 
 @router.get("/instances/{uuid}")
-@reads_only
+@needs(Permission.READ_GUESTS)
 def show(ctx: ContextDep, caller: CallerDep, uuid: Reference, within: Within = ANYWHERE) -> Response:
     (document,) = _documents(ctx, caller, [find(ctx, caller, uuid, within)])
     shown = instance_view.with_defaults(document)
@@ -132,17 +137,17 @@ def show(ctx: ContextDep, caller: CallerDep, uuid: Reference, within: Within = A
 
 
 @router.get("/instances/{uuid}/interfaces")
-@reads_only
+@needs(Permission.READ_GUESTS)
 def list_interfaces(ctx: ContextDep, caller: CallerDep, uuid: InstancePath) -> Response:
     return json_response(instance_view.interfaces_of(visible_instance(ctx, caller, uuid)))
 
 
 @router.get("/instances/{uuid}/events")
-@reads_only
+@needs(Permission.READ_GUESTS)
 def list_events(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, options: EventOptions = NEWEST) -> Response:
     if refused_create(ctx.database, uuid, caller.scope) is None:
         visible_instance(ctx, caller, uuid)
-    hide_nodes = not (caller.is_admin or ctx.configuration().show_nodes_to_tenants)
+    hide_nodes = not sees_nodes(ctx, caller)
     return events_response(
         lambda search: search.instance_timeline(ctx, uuid, stages=True), options, hide_nodes=hide_nodes
     )

@@ -4,8 +4,8 @@ from typing import Any
 
 from starlette.responses import Response
 
+from fleet.api.access import needs
 from fleet.api.dependencies import CallerDep, ContextDep, InstancePath
-from fleet.api.read_only import reads_only
 from fleet.api.routers.instances import refusal_response, visible_instance
 from fleet.api.routing import make_router
 from fleet.api.schemas import json_response
@@ -13,6 +13,7 @@ from fleet.api.shakenfist import PREFIX
 from fleet.api.shakenfist.instance_request import tags_of
 from fleet.api.shakenfist.instance_view import metadata_of
 from fleet.ledger.records.requests import shakenfist_requests
+from fleet.model.access.permissions import Permission
 from fleet.model.body_problems import StrictModel
 from fleet.model.input_errors import invalid
 from fleet.model.instances.stored_request import StoredRequest
@@ -46,13 +47,14 @@ def _change(ctx: Context, caller: Caller, uuid: str, key: str, value: Any) -> Re
 
 
 @router.get("")
-@reads_only
+@needs(Permission.READ_GUESTS)
 def show_metadata(ctx: ContextDep, caller: CallerDep, uuid: InstancePath) -> Response:
     view = visible_instance(ctx, caller, uuid)
     return json_response(metadata_of(view, shakenfist_requests.of_instances(ctx.database, [uuid]).get(uuid)))
 
 
 @router.put("/{key:path}")
+@needs(Permission.MANAGE_GUESTS)
 def set_metadata(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, key: str, body: ValueBody) -> Response:
     if body.value is None:
         raise invalid("value", "must not be null; delete the key instead")
@@ -60,5 +62,6 @@ def set_metadata(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, key: st
 
 
 @router.delete("/{key:path}")
+@needs(Permission.MANAGE_GUESTS)
 def delete_metadata(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, key: str) -> Response:
     return _change(ctx, caller, uuid, key, None)

@@ -8,8 +8,8 @@ from fastapi import Request
 from pydantic import Field
 from starlette.responses import Response
 
-from fleet.api.dependencies import AdminDep, AuthenticatorDep, CallerDep, ContextDep, RetryKeyDep
-from fleet.api.read_only import reads_only
+from fleet.api.access import needs
+from fleet.api.dependencies import AuthenticatorDep, CallerDep, ContextDep, RetryKeyDep
 from fleet.api.routers import namespaces as own
 from fleet.api.routers.namespaces import KeyRingDep, LoginBody
 from fleet.api.routing import make_router
@@ -17,6 +17,7 @@ from fleet.api.schemas import NO_STORE, json_response
 from fleet.api.shakenfist import PREFIX
 from fleet.api.shakenfist.lists import ITEMS_MAX, PAGE, in_pages, too_long, whole_list
 from fleet.ledger.records.access.namespaces import NamespaceView
+from fleet.model.access.permissions import Permission
 from fleet.model.body_problems import StrictModel
 from fleet.model.request import Name
 from fleet.names import SYSTEM
@@ -48,7 +49,7 @@ def _key_names(keys: KeyRing) -> list[str]:
 
 
 @router.post("")
-@reads_only
+@needs(Permission.PUBLIC)
 async def login(request: Request, auth: AuthenticatorDep, body: LoginBody) -> Response:
     answer = await own.login(request, auth, body, Response())
     content = {"access_token": answer.token, "token_type": "Bearer", "expires_in": answer.expires_in}
@@ -56,7 +57,7 @@ async def login(request: Request, auth: AuthenticatorDep, body: LoginBody) -> Re
 
 
 @router.get("/namespaces")
-@reads_only
+@needs(Permission.READ_NAMESPACE)
 async def list_namespaces(request: Request, ctx: ContextDep, caller: CallerDep) -> Response:
     def read_after(last: NamespaceView | None) -> list[NamespaceView]:
         return namespaces.listing(ctx.database, caller, PAGE, last.name if last else "")
@@ -68,32 +69,35 @@ async def list_namespaces(request: Request, ctx: ContextDep, caller: CallerDep) 
 
 
 @router.post("/namespaces")
-def create_namespace(ctx: ContextDep, caller: AdminDep, body: NamespaceBody, retry_key: RetryKeyDep) -> Response:
+@needs(Permission.MANAGE_CLUSTER)
+def create_namespace(ctx: ContextDep, caller: CallerDep, body: NamespaceBody, retry_key: RetryKeyDep) -> Response:
     created = namespaces.create(ctx.database, caller, body.namespace, retry_key)
     return json_response(_document(created) | {"keys": []})
 
 
 @router.get("/namespaces/{namespace}")
-@reads_only
+@needs(Permission.READ_NAMESPACE)
 def show_namespace(ctx: ContextDep, caller: CallerDep, keys: KeyRingDep, namespace: Name) -> Response:
     """The admin also reads a deleted one: the client's Ansible module waits for that state."""
-    found = namespaces.get(ctx.database, caller, namespace, deleted=caller.is_admin)
+    found = namespaces.get(ctx.database, caller, namespace, deleted=caller.may(Permission.READ_CLUSTER))
     return json_response(_document(found) | {"keys": _key_names(keys) if found.deleted_at_us is None else []})
 
 
 @router.delete("/namespaces/{namespace}")
-async def delete_namespace(ctx: ContextDep, auth: AuthenticatorDep, caller: AdminDep, namespace: Name) -> Response:
+@needs(Permission.MANAGE_CLUSTER)
+async def delete_namespace(ctx: ContextDep, auth: AuthenticatorDep, caller: CallerDep, namespace: Name) -> Response:
     await own.delete_namespace(ctx, auth, caller, namespace)
     return json_response(None)
 
 
 @router.get("/namespaces/{namespace}/keys")
-@reads_only
+@needs(Permission.READ_NAMESPACE)
 def list_keys(keys: KeyRingDep) -> Response:
     return json_response(_key_names(keys))
 
 
 @router.post("/namespaces/{namespace}/keys")
+@needs(Permission.MANAGE_KEYS)
 def add_key(keys: KeyRingDep, body: KeyBody) -> Response:
     """It takes no `Idempotency-Key`, because that stores a fast hash of the body."""
     keys.create_chosen(body.key_name, body.key)
@@ -101,6 +105,7 @@ def add_key(keys: KeyRingDep, body: KeyBody) -> Response:
 
 
 @router.put("/namespaces/{namespace}/keys")
+@needs(Permission.MANAGE_KEYS)
 async def update_key(auth: AuthenticatorDep, keys: KeyRingDep, body: KeyBody) -> Response:
     async with own.revoking(auth):
         await run_sync(keys.rotate_to_chosen, body.key_name, body.key)
@@ -108,6 +113,7 @@ async def update_key(auth: AuthenticatorDep, keys: KeyRingDep, body: KeyBody) ->
 
 
 @router.delete("/namespaces/{namespace}/keys/{name}")
+@needs(Permission.MANAGE_KEYS)
 async def delete_key(auth: AuthenticatorDep, keys: KeyRingDep, name: Name) -> Response:
     await own.delete_key(auth, keys, name)
     return json_response(None)

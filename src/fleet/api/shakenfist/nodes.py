@@ -6,8 +6,8 @@ from typing import Any, Final
 from fastapi import Request
 from starlette.responses import Response
 
-from fleet.api.dependencies import AdminDep, ContextDep
-from fleet.api.read_only import reads_only
+from fleet.api.access import needs
+from fleet.api.dependencies import CallerDep, ContextDep
 from fleet.api.routers import admin
 from fleet.api.routers.events import EventAnswer
 from fleet.api.routing import make_router
@@ -17,6 +17,7 @@ from fleet.api.shakenfist.events import NEWEST, EventOptions, events_response
 from fleet.api.shakenfist.lists import PAGE, in_pages, whole_list
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.nodes.node_registry import NodeView
+from fleet.model.access.permissions import Permission
 from fleet.model.errors import NoSuch
 from fleet.model.nodes.node import NodeState
 from fleet.model.request import Name
@@ -46,8 +47,8 @@ def _document(node: NodeView) -> dict[str, Any]:
 
 
 @router.get("/nodes")
-@reads_only
-async def list_nodes(request: Request, ctx: ContextDep, caller: AdminDep) -> Response:
+@needs(Permission.READ_CLUSTER)
+async def list_nodes(request: Request, ctx: ContextDep, caller: CallerDep) -> Response:
     def read_after(last: NodeView | None) -> list[NodeView]:
         return node_registry.listing(ctx.database, PAGE, last.name if last else "")
 
@@ -58,14 +59,14 @@ async def list_nodes(request: Request, ctx: ContextDep, caller: AdminDep) -> Res
 
 
 @router.get("/nodes/{name}")
-@reads_only
-def show_node(ctx: ContextDep, caller: AdminDep, name: Name) -> Response:
+@needs(Permission.READ_CLUSTER)
+def show_node(ctx: ContextDep, name: Name) -> Response:
     return json_response(_document(nodes.get(ctx.database, name)))
 
 
 @router.get("/nodes/{name}/events")
-@reads_only
-def node_events(ctx: ContextDep, caller: AdminDep, name: Name, options: EventOptions = NEWEST) -> Response:
+@needs(Permission.READ_CLUSTER)
+def node_events(ctx: ContextDep, name: Name, options: EventOptions = NEWEST) -> Response:
     if node_registry.get(ctx.database, name, deleted=True) is None:
         raise NoSuch("node")
     return events_response(lambda search: search.stored(ctx, EventAnswer, object_type="node", object_id=name), options)

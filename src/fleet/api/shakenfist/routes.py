@@ -6,8 +6,8 @@ from typing import Final
 from fastapi import APIRouter
 from starlette.requests import Request
 from starlette.responses import Response
-from starlette.routing import Route
 
+from fleet.api.access import public_route, require_declared
 from fleet.api.problems import problem
 from fleet.api.shakenfist import PREFIX, claims, deletes, guests, instances, metadata, namespaces, nodes
 
@@ -40,4 +40,5 @@ async def refuse(request: Request) -> Response:
 
 router = APIRouter()
 router.routes.extend(route for module in _MODULES for route in module.router.routes)
-router.routes.append(Route(PREFIX + "/{rest:path}", refuse, methods=METHODS))
+router.routes.append(public_route(PREFIX + "/{rest:path}", refuse, methods=METHODS))
+require_declared(router.routes)

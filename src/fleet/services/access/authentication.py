@@ -36,7 +36,6 @@ from fleet.model.request import is_name
 from fleet.names import SYSTEM
 from fleet.release import RELEASE, is_older
 from fleet.services.access.caller import Caller as Caller  # noqa: PLC0414 - its earlier home
-from fleet.services.access.caller import require_admin as require_admin  # noqa: PLC0414
 from fleet.telemetry import get_logger
 
 if TYPE_CHECKING:

@@ -1,12 +1,15 @@
 """Who makes a request. Unlike `authentication`, this needs no library for keys and tokens."""
 
 from dataclasses import dataclass
+from typing import Final
 
 from fleet.model.access.actor import Actor
+from fleet.model.access.permissions import TABLE, Permission
 from fleet.model.access.person import Person
-from fleet.model.access.rights import OWNER, VIEWER, Rights
+from fleet.model.access.rights import OWNER, Rights, Role
 from fleet.model.errors import Forbidden
-from fleet.names import SYSTEM
+
+NODES_ONLY: Final = "a node's token may only publish that node's sample, manage its operations and fetch images"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -23,10 +26,6 @@ class Caller:
     person: Person | None = None  # in place of a key
 
     @property
-    def read_only(self) -> bool:
-        return self.rights != OWNER
-
-    @property
     def by(self) -> Actor:
         """The caller's name in audit events."""
         if self.node:
@@ -38,17 +37,39 @@ class Caller:
     @property
     def is_admin(self) -> bool:
         """Whether the caller reaches all namespaces and the nodes. A tag and the role `operator` never do."""
-        return self.namespace == SYSTEM and self.rights in {OWNER, VIEWER}
+        return self.may(Permission.READ_CLUSTER)
 
     @property
     def scope(self) -> str | None:
         """The namespace that lists are limited to; None for the admin."""
-        return None if self.is_admin else self.namespace
+        return None if self.may(Permission.READ_CLUSTER) else self.namespace
 
     def sees(self, namespace: str) -> bool:
-        return self.is_admin or self.namespace == namespace
+        return self.scope in {None, namespace}
 
+    def may(self, permission: Permission) -> bool:
+        holders = TABLE[permission]
+        return holders.node if self.node else holders.include(self.namespace, self.rights)
 
-def require_admin(caller: Caller) -> None:
-    if not caller.is_admin:
-        raise Forbidden(f"only the namespace {SYSTEM} may do this")
+    def require(self, permission: Permission) -> None:
+        if not self.may(permission):
+            raise self.refusal(permission)
+
+    def refusal(self, permission: Permission, advice: str = "") -> Forbidden:
+        """Say why the caller lacks the permission, and who has it."""
+        if self.node:
+            return Forbidden(NODES_ONLY)
+        holders = TABLE[permission]
+        role = self.rights.role
+        is_read_only = role is Role.VIEWER and role not in holders.roles
+        if is_read_only:
+            reason = "is read-only"
+        elif role not in holders.roles:
+            reason = f"has the role {role}"
+        elif self.rights.tag is not None and not holders.with_tag:
+            reason = f"is limited to the tag {self.rights.tag}"
+        else:
+            reason = "is not the admin"
+        name = f"the key {self.by}" if self.person is None else self.person.name
+        detail = f"{name} {reason}, and may not {holders.action}; that needs {holders.requirement}{advice}"
+        return Forbidden(detail, permission=permission, read_only=is_read_only or None)

@@ -19,11 +19,12 @@ from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.instance_queries.instance_search import Position
 from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.model import custom_resources, errors
+from fleet.model.access.permissions import Permission
 from fleet.model.capacity.resources import Amounts
 from fleet.model.custom_resources import BUILT_IN_WITH_LIMIT
 from fleet.model.expected_values import Values
 from fleet.model.request import is_name
-from fleet.services.access.caller import Caller, require_admin
+from fleet.services.access.caller import Caller
 from fleet.services.base.declared_resources import require_declared
 from fleet.services.base.idempotency import RetryKey, once
 
@@ -136,7 +137,7 @@ def update(
     expected: Values | None = None,
 ) -> ClaimView:
     """Set the given limits and the remaining lifetime: all of them or none."""
-    require_admin(caller)
+    caller.require(Permission.MANAGE_CLUSTER)
     if not limits and lifetime is None and resources is None:
         raise errors.InvalidRequest(NOTHING_TO_UPDATE, errors=[{"field": "body", "message": NOTHING_TO_UPDATE}])
     claim = get(db, caller, namespace, ref)
@@ -157,7 +158,7 @@ def delete(db: Database, caller: Caller, namespace: str, ref: str, *, expected: 
 
 
 def _authorize(db: Database, caller: Caller, namespace: str | None, *, deleted: bool = True) -> None:
-    require_admin(caller)
+    caller.require(Permission.READ_CLUSTER)
     if namespace is not None and not (is_name(namespace) and namespaces.get(db, namespace, deleted=deleted)):
         raise errors.NoSuch("namespace_or_claim")  # the same answer as for a missing claim
 

@@ -5,18 +5,16 @@ from functools import partial
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.access.namespaces import NamespaceView
+from fleet.model.access.permissions import Permission
 from fleet.model.errors import Conflict, NoSuch
 from fleet.names import SYSTEM
-from fleet.services.access.authentication import (
-    Caller,
-    require_admin,
-)
+from fleet.services.access.authentication import Caller
 from fleet.services.base.idempotency import RetryKey, once
 from fleet.services.base.similar_names import similar_namespaces
 
 
 def create(db: Database, caller: Caller, name: str, retry_key: RetryKey | None) -> NamespaceView:
-    require_admin(caller)
+    caller.require(Permission.MANAGE_CLUSTER)
     make = partial(namespaces.create, db, name, by=caller.by)
     return once(db, retry_key, make=make, replay=lambda stored: NamespaceView(**stored))
 
@@ -42,7 +40,7 @@ def target(db: Database, caller: Caller, name: str | None) -> str:
 
 
 def delete(db: Database, caller: Caller, name: str) -> None:
-    require_admin(caller)
+    caller.require(Permission.MANAGE_CLUSTER)
     if name == SYSTEM:
         raise Conflict(f"the namespace {SYSTEM} is the admin and cannot be deleted", state="reserved")
     if not namespaces.delete(db, name, by=caller.by):

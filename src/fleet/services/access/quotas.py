@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from fleet.ledger.db.database import Database
 from fleet.ledger.quotas import quota_counters, quota_limits
 from fleet.ledger.records.access import namespaces
+from fleet.model.access.permissions import Permission
 from fleet.model.capacity.quota import Quota, only_resources
 from fleet.model.capacity.resources import DIMENSIONS
 from fleet.model.custom_resources import BUILT_IN_WITH_LIMIT, DECLARED_MAX, merged
@@ -12,7 +13,7 @@ from fleet.model.errors import NoSuch
 from fleet.model.expected_values import Values, require_as_expected, require_unchanged
 from fleet.model.input_errors import invalid
 from fleet.model.request import is_name
-from fleet.services.access.caller import Caller, require_admin
+from fleet.services.access.caller import Caller
 from fleet.services.base.declared_resources import require_declared
 
 
@@ -42,7 +43,7 @@ def set_limits(
     expected: Values | None = None,
 ) -> Quota:
     """None removes a limit. Those that are not named are removed too, unless `keeps_others`."""
-    require_admin(caller)
+    caller.require(Permission.MANAGE_CLUSTER)
     _require_namespace(db, caller, namespace)
     present = quota_counters.find(db, namespace)
     limited = only_resources(present.limits) if present else {}
@@ -62,7 +63,7 @@ def set_limits(
 
 
 def unset(db: Database, caller: Caller, namespace: str, *, expected: Values | None = None) -> Quota:
-    require_admin(caller)
+    caller.require(Permission.MANAGE_CLUSTER)
     _require_namespace(db, caller, namespace)
     removed = quota_limits.remove(
         db, namespace, check=lambda limits: require_as_expected(expected, _shown(limits)), by=caller.by

@@ -18,9 +18,10 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.history import backtests, request_history
 from fleet.ledger.records.history.backtests import Backtest, BacktestState
+from fleet.model.access.permissions import Permission
 from fleet.model.errors import Conflict, DatabaseUnavailable, NoSuch
 from fleet.model.scheduling.backtest import BacktestRequest
-from fleet.services.access.caller import Caller, require_admin
+from fleet.services.access.caller import Caller
 from fleet.services.base.context import Context
 from fleet.telemetry import get_logger
 
@@ -43,7 +44,7 @@ def admit(ctx: Context, caller: Caller, request: BacktestRequest) -> str:
     from fleet.services.backtest.variants import measured_nodes, variants_of  # noqa: PLC0415 - sf-api starts faster
     from fleet.services.backtest.window import no_history  # noqa: PLC0415 - as above
 
-    require_admin(caller)
+    caller.require(Permission.MANAGE_CLUSTER)
     db = ctx.database
     if not request_history.has_requests(db, now_us(db) - request.history_seconds * 1_000_000):
         raise no_history()

@@ -13,11 +13,12 @@ from urllib.parse import urlsplit
 from fleet.arch_names import arch_within, unsupported_arch_within
 from fleet.ledger.records import images
 from fleet.ledger.records.requests.idempotency import Keyed
+from fleet.model.access.permissions import Permission
 from fleet.model.base.arch import ARM64, effective_arch
 from fleet.model.errors import Conflict, DatabaseUnavailable, InvalidRequest, NoSuch
 from fleet.model.expected_values import Values
 from fleet.model.image import Firmware, Image, ImageFile, ImageFormat
-from fleet.services.access.caller import Caller, require_admin
+from fleet.services.access.caller import Caller
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey, once
 from fleet.services.base.similar_names import similar_images
@@ -77,7 +78,7 @@ def get(ctx: Context, name: str) -> Image:
 
 def add(ctx: Context, caller: Caller, wanted: NewImage, retry_key: RetryKey | None) -> Image:
     """Register an image, which reads all of its files. A refusal deletes the files that no image has ever had."""
-    require_admin(caller)
+    caller.require(Permission.MANAGE_CLUSTER)
     return once(ctx.database, retry_key, lambda keyed: _add(ctx, wanted, keyed, by=caller.by), replay=images.from_kept)
 
 
@@ -249,7 +250,7 @@ def _invalid(field: str, message: str) -> InvalidRequest:
 
 def remove(ctx: Context, caller: Caller, name: str, *, expected: Values | None = None) -> Image:
     """Instances that boot from the image keep the files that they need. An ISO in a drive cannot be removed."""
-    require_admin(caller)
+    caller.require(Permission.MANAGE_CLUSTER)
     found = images.remove(ctx.database, name, expected=expected, by=caller.by)
     if found is None:
         raise NoSuch("image", nearest=similar_images(ctx.database, name))

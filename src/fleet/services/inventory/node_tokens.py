@@ -7,8 +7,9 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_tokens
 from fleet.ledger.nodes.node_tokens import NodeTokenView
 from fleet.ledger.records.requests.idempotency import Keyed
+from fleet.model.access.permissions import Permission
 from fleet.model.errors import NotFound
-from fleet.services.access.authentication import Caller, hashed_token, node_token, require_admin
+from fleet.services.access.authentication import Caller, hashed_token, node_token
 from fleet.services.base.idempotency import RetryKey, once_secret
 from fleet.services.inventory import nodes
 
@@ -17,7 +18,7 @@ NewToken = tuple[NodeTokenView, str]
 
 def create(db: Database, caller: Caller, node: str, retry_key: RetryKey | None, *, secret: str) -> NewToken:
     """Replace the node's token with one that expires with the caller's key. A retry returns the same token."""
-    require_admin(caller)
+    caller.require(Permission.MANAGE_CLUSTER)
 
     def make(generated: str, keyed: Keyed | None) -> NewToken:
         token = node_token(node, generated, caller.expires_at_us)
@@ -34,7 +35,7 @@ def create(db: Database, caller: Caller, node: str, retry_key: RetryKey | None, 
 
 
 def revoke(db: Database, caller: Caller, node: str) -> None:
-    require_admin(caller)
+    caller.require(Permission.MANAGE_CLUSTER)
     revoked = node_tokens.revoke(db, node, by=caller.by)
     if not revoked:
         raise nodes.no_such(db, node) if revoked is None else NotFound("the node has no token")

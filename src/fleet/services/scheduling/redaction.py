@@ -164,7 +164,7 @@ def _remedies(remedies: list[Document] | None) -> list[Document] | None:
 
 _BRIEF: Final = fields("cause", closest=null)
 _PROBLEM: Final = fields(
-    *("type", "title", "status", "detail", "code", "retry_after_seconds", "budget"),
+    *("type", "title", "status", "detail", "code", "retry_after_seconds", "budget", "permission", "read_only"),
     *("missing", "nearest", "deleted_uuid", "state", "operation", "task", "strategy", "installed"),
     *("stage", "transient", "decision_id", "instance_uuid", "failing_stage", "refused", "busy", "ineligible"),
     *("used_bytes", "needed_bytes", "limit_bytes", "free_bytes"),
