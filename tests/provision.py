@@ -590,9 +590,10 @@ if __name__ == "__main__":
     print("what the tests need:", flush=True)
     if "--system" in sys.argv or "--extended" in sys.argv:
         provide(SYSTEM_NEEDS)
-        from tests.support.programs.outside_tools import provide_all  # it imports this module
+        from tests.support.programs import npm_tools, outside_tools  # they import this module
 
-        provide_all()
+        outside_tools.provide_all()
+        npm_tools.provide("oidc-provider")
     else:
         provide(LAB_NEEDS if "--lab" in sys.argv else NEEDS)
     sys.exit(0)

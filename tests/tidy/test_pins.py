@@ -6,6 +6,7 @@ import tomllib
 from itertools import chain
 from pathlib import Path
 
+import pytest
 from packaging.requirements import Requirement
 
 from tests.tidy.tree import ROOT, text_of
@@ -35,11 +36,12 @@ def test_files_contain_only_pins_with_hashes() -> None:
             assert all(re.fullmatch(r" {4}--hash=sha256:[0-9a-f]{64}", line) for line in others), f"{path}: {first}"
 
 
-def test_npm_packages_have_a_hash_and_no_address() -> None:
-    packages = json.loads(text_of(Path("tools/eslint/package-lock.json")))["packages"]
+@pytest.mark.parametrize("tool", ["eslint", "oidc-provider"])
+def test_npm_packages_have_a_hash_and_no_address(tool: str) -> None:
+    packages = json.loads(text_of(Path("tools", tool, "package-lock.json")))["packages"]
     del packages[""]  # the project itself
 
-    assert "node_modules/eslint" in packages
+    assert f"node_modules/{tool}" in packages
     assert [name for name, pin in packages.items() if not pin.get("integrity", "").startswith("sha512-")] == []
     assert [name for name, pin in packages.items() if "resolved" in pin] == []
 
@@ -62,6 +64,7 @@ def test_only_packages_whose_internals_are_used_have_an_upper_bound() -> None:
 
     assert bounded == {
         "apprise",
+        "authlib",
         "charset-normalizer",
         "fastapi",
         "pycdlib",

@@ -67,6 +67,7 @@ CODES: Final[Mapping[str, tuple[int, str]]] = {
     "database_unavailable": (503, "The ledger does not answer"),
     "queue_unavailable": (503, "The queue does not answer"),
     "worker_unavailable": (503, "The node's worker does not answer"),
+    "provider_unavailable": (503, "The identity provider does not answer"),
     "out_of_capacity": (507, "Out of capacity"),
     "range_full": (507, "The network has no free address"),
     "claim_capacity": (507, "The cluster lacks capacity for the claim"),

@@ -192,6 +192,10 @@ class QueueUnavailable(Unavailable):
     code = "queue_unavailable"  # accepted work is safe: the sweeper wakes it later
 
 
+class ProviderUnavailable(FleetError):
+    code = "provider_unavailable"  # the identity provider cannot be reached or used; keys still work
+
+
 class WorkerUnavailable(FleetError):
     code = "worker_unavailable"  # accepted work continues when the worker is back
 

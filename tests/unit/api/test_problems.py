@@ -61,6 +61,7 @@ OURS = {
     "internal_error": 500,
     "broken_promise": 500,
     "overloaded": 503,
+    "provider_unavailable": 503,
     "queue_unavailable": 503,
     "strategy_unavailable": 503,
     "worker_unavailable": 503,
