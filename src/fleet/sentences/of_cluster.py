@@ -6,6 +6,9 @@ from typing import Final
 from fleet.sentences.template import Payload, Sentence, either, fill, with_changes, with_count, with_phrase
 from fleet.sentences.values import counted
 
+_HOLDER: Final = "[ of {person}][ of the group {group}]"
+_TAG: Final = "[ for {tag}]"
+
 
 def _condition_muted(payload: Payload) -> str:
     if payload.get("seconds") == 0:
@@ -61,6 +64,19 @@ SENTENCES: Final[Mapping[str, Sentence]] = {
         "budget",
         {"tokens": "Invalid tokens"},
     ),
+    # People
+    "identity provider set": either(
+        "changed",
+        "The identity provider[ {issuer}] was changed[: {changed:list}]",
+        "The identity provider[ {issuer}] was set",
+    ),
+    "identity provider removed": "The identity provider[ {issuer}] was removed",
+    "grant created": f"The role {{role|of a grant}}{_TAG} was granted[ to {{person}}][ to the group {{group}}]",
+    "grant changed": (
+        f"The grant{_HOLDER} was changed[ from {{former_role}}][ for {{former_tag}}][ to {{role}}]{_TAG}"
+    ),
+    "grant deleted": f"The role {{role|of a grant}}{_TAG} was taken away[ from {{person}}][ from the group {{group}}]",
+    "grant bound": f"The grant{_HOLDER} now belongs to the person who signed in[, with the subject {{subject}}]",
     # Claims
     "create namespace claim request from REST API": "A claim[ for {*:limits}] was requested",
     "delete namespace claim request from REST API": "The deletion of a claim was requested",

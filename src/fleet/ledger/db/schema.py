@@ -280,6 +280,53 @@ table(
 )
 
 table(
+    "identity_provider",  # at most one row; `records/access/providers.py`
+    column("id", Uuid, primary_key=True),
+    column("issuer", String(255)),
+    column("client_id", String(255)),
+    column("client_secret", Text, null=True),
+    column("url", String(255)),
+    column("scopes", JSON),
+    column("groups_claim", String(255)),
+    column("ca_certificate", Text, null=True),
+    column("updated_at", Moment),
+    since=50,
+)
+
+table(
+    "grants",
+    column("id", Uuid, primary_key=True),
+    column("issuer", String(255)),
+    column("kind", String(16)),
+    column("holder", String(255)),  # an address, a subject or a group, by `kind`
+    column("namespace", Name),
+    column("role", String(16)),
+    column("tag", TagText, null=True),
+    column("subject", String(255), null=True, index=True),  # the person behind `holder`, once that is known
+    column("suspended", Boolean, "0"),
+    column("created_at", Moment),
+    column("created_by", Text),
+    index("holder", "kind", "namespace", "issuer", unique=True),
+    index("namespace", "id"),
+    since=50,
+)
+
+table(
+    "people",
+    column("id", RowId, primary_key=True, autoincrement=True),
+    column("subject", String(255)),
+    column("issuer", String(255)),
+    column("email", String(255), null=True),
+    column("group_names", JSON),
+    column("had_grant", Boolean),
+    column("first_seen_at", Moment),
+    column("last_seen_at", Moment),
+    index("subject", "issuer", unique=True),
+    index("had_grant", "last_seen_at"),
+    since=50,
+)
+
+table(
     "revocations",  # `records/access/revocations.py`
     column("kind", String(32), primary_key=True),
     column("subject", String(255), primary_key=True),

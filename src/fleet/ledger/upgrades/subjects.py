@@ -45,6 +45,7 @@ NOT_COMPARED: Final = frozenset(
         *("snapshot_holds", "snapshot_checks", "snapshot_schedules", "maintenance_guests", "summaries", "conditions"),
         # history
         *("events", "forgotten_events", "decisions", "decision_bases", "fencings", "backtests", "idempotency_keys"),
+        "people",
         # a rollback replays these
         "revocations",
         # the state of the daemons, and of the upgrade
@@ -139,6 +140,15 @@ _SUBJECTS: Final = {
             Difference.CHANGED: "a new secret is forgotten, and the old one stays revoked; create the key again",
             Difference.REMOVED: "it stays deleted",
         },
+    ),
+    "identity_provider": Subject(
+        kind="identity provider", names=("issuer",), effects={Difference.REMOVED: "it stays removed"}
+    ),
+    "grants": Subject(
+        kind="grant",
+        names=("namespace", "holder"),
+        ignored=("subject",),
+        effects={Difference.REMOVED: "it stays deleted"},
     ),
     "namespace_quotas": Subject(kind="quota", ignored=_COUNTERS),
     "namespace_claims": Subject(

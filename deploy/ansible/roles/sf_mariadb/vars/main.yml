@@ -67,8 +67,10 @@ sf_mariadb_table_grants:
   events: *append_only
   fencings: {api: [SELECT, INSERT], reconciler: *all}
   forgotten_events: {api: [SELECT], reconciler: &no_delete [SELECT, INSERT, UPDATE]}
+  grants: {api: *all, reconciler: [SELECT:suspended]}
   group_turns: {api: *all, reconciler: []}
   idempotency_keys: {api: *all, reconciler: [SELECT:namespace, SELECT:idempotency_key, SELECT:created_at, DELETE]}
+  identity_provider: {api: *all, reconciler: []}
   # After lost writes, the reconciler records a guest, and with it a lost namespace or a stand-in for its image.
   images: {api: *all, reconciler: [SELECT, INSERT, UPDATE:name, UPDATE:removed_at]}
   instance_addresses: {api: [SELECT, INSERT, DELETE], reconciler: [SELECT, INSERT, DELETE]}
@@ -97,6 +99,7 @@ sf_mariadb_table_grants:
   notification_tests: {api: *all, reconciler: [SELECT, UPDATE]}
   notifications: {api: [SELECT], reconciler: *all}
   operations: {api: *no_delete, reconciler: *all}
+  people: {api: *all, reconciler: []}
   pool_identities: {api: *all, reconciler: *all}
   revocations: {api: [SELECT, INSERT], reconciler: []}
   rule_watches: {api: [SELECT, INSERT, DELETE], reconciler: [SELECT, INSERT, DELETE]}

@@ -4,7 +4,7 @@ A rollback does so in a ledger of an earlier format, where it must leave no trac
 """
 
 from collections.abc import Collection, Mapping
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from sqlalchemy import Connection, inspect
 
@@ -18,10 +18,12 @@ _NAMED = "namespace = :namespace AND name = :name"
 class Replayed(NamedTuple):
     keys: list[str]  # as NAMESPACE/NAME
     nodes: list[str]
+    grants: list[str]  # as `HOLDER in NAMESPACE`
+    issuers: list[str]  # of the identity provider
 
 
 def replay(conn: Connection, revoked: Collection[Revocation]) -> Replayed:
-    """Return the keys and the nodes of which a secret was still valid."""
+    """Return the keys and the nodes of which a secret was still valid, and the grants and the provider that were."""
     ends_us: dict[str, int] = {}
     for kind, subject, ends_at_us in revoked:
         if kind == Kind.SECRET:
@@ -37,9 +39,24 @@ def replay(conn: Connection, revoked: Collection[Revocation]) -> Replayed:
     token_column = "token_digest" if "token_digest" in node_columns else "token_hash"  # stored(0.5.0): its name
     tokens = {subject for kind, subject, _ in revoked if kind == Kind.NODE_TOKEN}
     nodes = _end_tokens(conn, token_column, tokens)
+    grants = _delete(conn, "grants", Kind.GRANT, revoked) if "grants" in tables else []
+    providers = _delete(conn, "identity_provider", Kind.PROVIDER, revoked) if "identity_provider" in tables else []
     if "revocations" in tables:
         revocations.add(conn, revoked)
-    return Replayed(sorted(keys), sorted(nodes))
+    return Replayed(
+        keys=sorted(keys),
+        nodes=sorted(nodes),
+        grants=sorted(f"{grant['holder']} in {grant['namespace']}" for grant in grants),
+        issuers=[provider["issuer"] for provider in providers],
+    )
+
+
+def _delete(conn: Connection, table: str, kind: Kind, revoked: Collection[Revocation]) -> list[dict[str, Any]]:
+    """Delete the rows whose ids are revoked, and return them."""
+    ids = [revocation.subject for revocation in revoked if revocation.kind == kind]
+    rows = Sql(f"SELECT * FROM {table} WHERE id IN :ids {{for_update}}").all(conn, ids=ids)
+    Sql(f"DELETE FROM {table} WHERE id IN :ids").run(conn, ids=[row["id"] for row in rows])
+    return rows
 
 
 def _end_secrets(conn: Connection, table: str, ends_us: Mapping[str, int]) -> list[str]:

@@ -28,6 +28,8 @@ class Kind(StrEnum):
     DELETED_FILE_KEY = "deleted_file_key"  # the hash of a key in `ADMIN_KEY_FILE`, which no API may register again
     REPLACED_FILE_KEY = "replaced_file_key"  # likewise, but another host may still have that key
     CERTIFICATE = "certificate"  # HOST SERIAL ISSUER; see `nodes/node_certificates.py`
+    GRANT = "grant"  # its id
+    PROVIDER = "provider"  # the id of the identity provider's settings
     GAP = "gap"  # a random name; revocations before this row may be missing
     API_HOST = "api_host"  # a host whose API may answer revocations until `ends_at_us`
 
