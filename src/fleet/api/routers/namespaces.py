@@ -22,6 +22,7 @@ from fleet.api.routing import make_router
 from fleet.api.schemas import NO_STORE, Lifetime, ResponseModel, Timestamp, source
 from fleet.model.access.permissions import Permission
 from fleet.model.access.rights import Rights, Role
+from fleet.model.access.rights_body import RoleName
 from fleet.model.body_problems import StrictModel
 from fleet.model.capacity.resources import Amounts
 from fleet.model.errors import NotFound
@@ -49,7 +50,7 @@ class KeyBody(StrictModel):
     name: Name
     expires_in_seconds: Lifetime | None = None
     read_only: bool = Field(False, description="It changes nothing, and reads no user data, consoles or disks")
-    role: Role = Role.OWNER
+    role: RoleName = Role.OWNER
     tag: str | None = None
 
 
