@@ -189,7 +189,7 @@ class InstanceAnswer(ResponseModel):
         {},
         exclude_if=lambda actions: not actions,
         description="Only in `GET /instances/{uuid}`. For each action, such as `start`: null if the instance accepts "
-        "it now, or else the reason. Capacity, rights and arguments are not judged",
+        "it now from this caller, or else the reason. Capacity and arguments are not judged",
     )
 
 

@@ -9,16 +9,20 @@ import pytest
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import instances, operations
 from fleet.ledger.records.access import namespaces
+from fleet.model.access.rights import Rights, Role
 from fleet.model.lifecycle import OperationKind
+from fleet.services.access.caller import Caller
 from fleet.services.operations import acceptance
 from fleet.services.operations.kinds import KINDS
 from fleet.services.operations.obstacles import CHECKS, Obstacle, Situation
+from tests.support.api.api_client import client_for
 from tests.support.databases.quick_schema import migrate_quickly
+from tests.support.ledger.fleet_setup import NAMESPACE
 from tests.support.rigs.situations import ACCEPTED, REQUESTS, SITUATIONS, Scene
 
 RECORDED = tomllib.loads(Path(__file__).with_name("answers.toml").read_text())
 RETRIES = [f"retry_{kind}" for kind, row in KINDS.items() if row.instead_of_retry is None]
-OWN_KINDS = [str(kind) for kind, row in KINDS.items() if not row.is_action and row.instead_of_retry is not None]
+OWN_KINDS = [str(kind) for kind, row in KINDS.items() if not row.permission and row.instead_of_retry is not None]
 DRY_RUNS = ("migrate", "add_disk", "resize_disk", "move_disk")
 BEYOND_TABLE = "beyond_table"
 
@@ -66,7 +70,9 @@ def test_obstacle_has_a_check_and_a_situation(obstacle):
 
 @pytest.mark.parametrize("kind", OperationKind)
 def test_each_action_has_a_request(kind):
-    assert KINDS[kind].is_action == (kind in REQUESTS), f"{kind} needs both `is_action` and a line in REQUESTS"
+    assert bool(KINDS[kind].permission) == (kind in REQUESTS), (
+        f"{kind} needs both a `permission` and a line in REQUESTS"
+    )
 
 
 @pytest.mark.parametrize("situation", SITUATIONS)
@@ -118,6 +124,38 @@ def test_explained_resize_has_no_obstacle_that_a_start_would_remove(scene, is_ob
     )
 
     assert ("obstacle" in explained.json()) == is_obstacle
+
+
+@pytest.mark.parametrize(
+    ("role", "permitted"),
+    [
+        (Role.VIEWER, set()),
+        (Role.OPERATOR, {"start", "stop", "reboot", "snapshot", "change_disc"}),
+        (Role.OWNER, set(REQUESTS)),
+    ],
+)
+def test_actions_are_those_that_the_role_can_request(prepared, monkeypatch, role, permitted):
+    caller = Caller(namespace=NAMESPACE, key="k", rights=Rights(role))
+    monkeypatch.setattr(prepared, "client", client_for(prepared.ctx, lambda: caller))
+
+    for request in REQUESTS:
+        uuid = prepared.instance_for(request)
+        with prepared.undone():
+            shown = prepared.client.get(f"/instances/{uuid}").json()["actions"][request]
+            answer = prepared.send(uuid, request)
+
+        assert (shown is None) == answer.is_success == (request in permitted), request
+        assert answer.is_success or answer.json()["detail"].startswith(shown)
+
+
+def test_only_an_owner_gives_up_a_tpm(prepared):
+    operator = Caller(namespace=NAMESPACE, key="k", rights=Rights(Role.OPERATOR))
+
+    answer = client_for(prepared.ctx, lambda: operator).post(
+        f"/instances/{prepared.stopped}/start", json={"new_tpm": True}
+    )
+
+    assert (answer.status_code, answer.json()["permission"]) == (403, "manage_guests")
 
 
 def test_list_does_not_judge_actions(prepared, monkeypatch):

@@ -71,6 +71,7 @@ def tokens(admin: As) -> Tokens:
         namespace, name = caller.split("/")
         key = admin.post(f"/auth/namespaces/{namespace}/keys", {"name": name, **RIGHTS[name]}).json()["key"]
         found[caller] = admin.client.post("/auth", json={"namespace": namespace, "key": key}).json()["token"]
+    del admin.client.app.state.authenticator.cached  # with the real cache, thousands of requests need no query
     return {caller: {"Authorization": f"Bearer {token}"} for caller, token in found.items()}
 
 

@@ -260,7 +260,7 @@ def show_instance(ctx: ContextDep, caller: CallerDep, uuid: InstancePath) -> Ins
         unknown_guests.require_unreported(ctx.database, uuid)  # after a 404, Terraform would create a second guest
         raise
     answer = _answers(ctx, caller, [instance])[0]
-    answer.actions = acceptance.actions(ctx.database, instance)
+    answer.actions = acceptance.actions(ctx.database, instance, caller)
     return answer
 
 

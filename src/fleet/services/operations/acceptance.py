@@ -9,8 +9,10 @@ from typing import Final
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import operations
 from fleet.ledger.records.instances import InstanceView
+from fleet.model.access.permissions import Permission
 from fleet.model.errors import Busy, FleetError, RateLimited
 from fleet.model.lifecycle import InstanceState, OperationKind
+from fleet.services.access.caller import Caller
 from fleet.services.operations.engine.submit import own_instance
 from fleet.services.operations.kinds import KINDS
 from fleet.services.operations.obstacles import CHECKS, Obstacle, Situation, When, missing_feature, wrong_state
@@ -41,14 +43,17 @@ def require_accepted(
         raise refusal
 
 
-def actions(db: Database, instance: InstanceView) -> dict[str, str | None]:
-    """Return why each request of a user would be refused now, whatever its arguments. None: it is accepted."""
-    questions = {str(kind): (kind, When.NOW) for kind, row in KINDS.items() if row.is_action}
-    questions[SCHEDULE_SNAPSHOTS] = (OperationKind.SNAPSHOT, When.EVER)
+def actions(db: Database, instance: InstanceView, caller: Caller) -> dict[str, str | None]:
+    """Return why each request of this caller would be refused now, whatever its arguments. None: it is accepted."""
+    questions = {str(kind): (kind, When.NOW, row.permission) for kind, row in KINDS.items() if row.permission}
+    questions[SCHEDULE_SNAPSHOTS] = (OperationKind.SNAPSHOT, When.EVER, Permission.MANAGE_GUESTS)
     if instance.state is InstanceState.DELETED:
         return dict.fromkeys(questions, "the instance is deleted")
     situation = Situation(db, instance, operations.unfinished(db, instance.uuid), forced=True)
-    refusals = {name: refusal_of(kind, situation, when) for name, (kind, when) in questions.items()}
+    refusals = {
+        name: refusal_of(kind, situation, when) if caller.may(permission) else caller.refusal(permission)
+        for name, (kind, when, permission) in questions.items()
+    }
     return {name: None if refusal is None else refusal.public_message for name, refusal in refusals.items()}
 
 

@@ -25,6 +25,7 @@ from typing import Final
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.plan import Plan
+from fleet.model.access.permissions import Permission
 from fleet.model.lifecycle import HAS_GUEST, POWERED, InstanceState, OperationKind
 from fleet.model.nodes.features import Feature
 from fleet.model.operations.operation import OperationView
@@ -45,7 +46,7 @@ class Cancel(Enum):
 class Kind:
     module: str
     begins_with_lease: bool = True  # False: the worker calls `begin` itself, after it has the lease
-    is_action: bool = False  # a user requests it for an existing instance
+    permission: Permission | None = None  # that of its route, if a user requests it for an existing instance
     accepts: Accepts
     cancel: Cancel
     undo: Callable[[Database, OperationView, str], Plan | None]  # for one that no worker holds
@@ -68,7 +69,7 @@ _DISKS_IN_FLUX: Final = (Obstacle.RESCUE, Obstacle.DISK_MOVE, Obstacle.UNCONFIRM
 def _disk_change(verb: str, *refused_by: Obstacle) -> Kind:
     return Kind(
         module="disks.data_disks",
-        is_action=True,
+        permission=Permission.MANAGE_GUESTS,
         accepts=Accepts(verb=verb, states=POWERED, refused_by=frozenset(refused_by)),
         cancel=Cancel.ANY_TIME,
         undo=undo.disk_change,
@@ -92,7 +93,7 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
     # It ends the operations before it once its `awaited_copies` have succeeded.
     OperationKind.DELETE: Kind(
         module="deletion.delete",
-        is_action=True,
+        permission=Permission.MANAGE_GUESTS,
         accepts=Accepts(
             verb="be deleted",
             states=_ANY_STATE,
@@ -106,7 +107,7 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
     ),
     OperationKind.START: Kind(
         module="power.power",
-        is_action=True,
+        permission=Permission.CHANGE_POWER,
         accepts=Accepts(
             verb="be started",
             states=HAS_GUEST,
@@ -128,7 +129,7 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
     ),
     OperationKind.STOP: Kind(
         module="power.power",
-        is_action=True,
+        permission=Permission.CHANGE_POWER,
         accepts=Accepts(
             verb="be stopped",
             states=HAS_GUEST,
@@ -142,7 +143,7 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
     ),
     OperationKind.REBOOT: Kind(
         module="power.power",
-        is_action=True,
+        permission=Permission.CHANGE_POWER,
         accepts=Accepts(
             verb="be rebooted",
             states=HAS_GUEST,
@@ -170,7 +171,7 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
     ),
     OperationKind.RESIZE: Kind(
         module="changes.resize",
-        is_action=True,
+        permission=Permission.MANAGE_GUESTS,
         accepts=Accepts(
             verb="be resized",
             states=POWERED,
@@ -186,7 +187,7 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
     # It belongs to the new instance. Its row is applied to its source, in whose queue it takes its turn too.
     OperationKind.FORK: Kind(
         module="creation.fork",
-        is_action=True,
+        permission=Permission.MANAGE_GUESTS,
         accepts=Accepts(
             verb="be forked",
             states=POWERED,
@@ -210,7 +211,7 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
     # It waits behind another migration only when that one has arrived and finishes its resize.
     OperationKind.MIGRATE: Kind(
         module="moves.migrate",
-        is_action=True,
+        permission=Permission.MANAGE_GUESTS,
         accepts=Accepts(
             verb="move",
             states=POWERED,
@@ -240,7 +241,7 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
     OperationKind.SNAPSHOT: Kind(
         module="snapshots.snapshot",
         begins_with_lease=False,  # its worker must clean up first, and its `begin` waits for the store
-        is_action=True,
+        permission=Permission.TAKE_SNAPSHOTS,
         accepts=Accepts(
             verb="get a snapshot",
             states=POWERED,
@@ -255,7 +256,7 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
     ),
     OperationKind.RESTORE: Kind(
         module="snapshots.restore",
-        is_action=True,
+        permission=Permission.MANAGE_GUESTS,
         accepts=Accepts(
             verb="be restored",
             states=_STOPPED,
@@ -295,7 +296,7 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
     ),
     OperationKind.MOVE_DISK: Kind(
         module="disks.move_disk",
-        is_action=True,
+        permission=Permission.MANAGE_GUESTS,
         accepts=Accepts(
             verb="move a disk",
             states=POWERED,
@@ -320,7 +321,7 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
     ),
     OperationKind.RESCUE: Kind(
         module="power.rescue",
-        is_action=True,
+        permission=Permission.MANAGE_GUESTS,
         accepts=Accepts(
             verb="be rescued",
             states=_STOPPED,
@@ -347,7 +348,7 @@ KINDS: Final[Mapping[OperationKind, Kind]] = {
     ),
     OperationKind.CHANGE_DISC: Kind(
         module="changes.change_cdrom",
-        is_action=True,
+        permission=Permission.CHANGE_DRIVES,
         accepts=Accepts(
             verb="change a CD-ROM",
             states=POWERED,
