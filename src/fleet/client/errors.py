@@ -35,7 +35,7 @@ class Remedy:
         )
 
     def __str__(self) -> str:
-        return f"{self.text} (needs an operator)" if self.by == "operator" else self.text
+        return f"{self.text} (needs the admin)" if self.by == "operator" else self.text
 
 
 class ClientError(Exception):

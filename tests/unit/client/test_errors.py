@@ -40,7 +40,7 @@ def test_refusal_has_its_remedies_as_text_and_as_data():
     error = error_of(507, "out_of_capacity", remedies=REMEDIES)
 
     assert isinstance(error, OutOfCapacity)
-    assert str(error) == "no room\n  Ask for 2 vCPUs\n  Uncordon n2 (needs an operator)"
+    assert str(error) == "no room\n  Ask for 2 vCPUs\n  Uncordon n2 (needs the admin)"
     assert error.remedies[0].change == [{"field": "cpus", "to": 2}]
 
 

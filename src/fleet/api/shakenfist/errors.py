@@ -88,7 +88,7 @@ def _text_of(document: Mapping[str, Any]) -> str:
     if document["code"] == "ambiguous_name":
         lines += [f"{instance['uuid']} in namespace {instance['namespace']}" for instance in document["instances"]]
     for remedy in document.get("remedies") or ():
-        lines.append(remedy["text"] + (" (needs an operator)" if remedy["by"] == "operator" else ""))
+        lines.append(remedy["text"] + (" (needs the admin)" if remedy["by"] == "operator" else ""))
     if document["code"] == "constraints_broken":
         lines.append("--force is an option of `fleet instance update`.")
     return "\n".join(lines)

@@ -72,7 +72,7 @@ def _remedies(document: Mapping[str, Any]) -> list[str]:
             0, f"Create it with --make-room, which moves {moved}{f', and {len(others)} more' if others else ''}."
         )
     if nodes := document.get("nodes_with_room"):
-        texts.insert(1, f"Migrate it first: there is room on {abridge(nodes, 2)}. (needs an operator)")
+        texts.insert(1, f"Migrate it first: there is room on {abridge(nodes, 2)}. (needs the admin)")
     return texts
 
 

@@ -58,7 +58,7 @@ function remedy({ text: advice, change, by }, form) {
   const { edits = [], calls = [] } = Object.groupBy(changes, ({ action }) => (action ? "calls" : "edits"));
   const canCall = ({ action, to }) => may(FLEET_CHANGES[action]?.[0]) && to !== null;
   if (!edits.every(({ field }) => form.field(field)) || !calls.every(canCall)) {
-    return el("p.soft", withCode(text), by === "operator" && !may("GET /nodes") && " This needs an operator.");
+    return el("p.soft", withCode(text), by === "operator" && !may("GET /nodes") && " This needs the admin.");
   }
   if (!calls.length) return button(text, () => form.edit(edits), "remedy");
   const requests = calls.map((call) => FLEET_CHANGES[call.action][1](call));

@@ -33,7 +33,7 @@ function details({ id, request, record, ...decision }) {
   ].filter(Boolean);
   const remedies = record.remedies ?? [{ text: record.remedy }];
   const help = ({ text, by }) =>
-    text && el("p", withCode(inPlainWords(text)), by === "operator" && el("small", "This needs an operator."));
+    text && el("p", withCode(inPlainWords(text)), by === "operator" && el("small", "This needs the admin."));
   const storedText = [decision.code, decision.summary].filter(Boolean).map((text) => el("p", el("code", text)));
   const passedOver = decision.walk?.find((step) => step.outcome === "simulated");
   return [

@@ -13,7 +13,7 @@ const CONTROL = /\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b]*\x07|[ -/]*[0-~])|[\x0
 const installHint = (uuid) =>
   el(
     "p.soft",
-    "To type here, an operator must install the package ",
+    "To type here, the admin must install the package ",
     copyable("node-xterm"),
     " on the control hosts. Until then, use ",
     copyable(`fleet instance console ${uuid} --attach`),

@@ -8,7 +8,7 @@ import { Screen } from "../ui/screen.js";
 import { button, section } from "../ui/widgets.js";
 
 const withoutNovnc = (uuid) =>
-  "this control host lacks noVNC. An operator gets it with the next roll-out, or installs the package `novnc`. " +
+  "this control host lacks noVNC. The admin gets it with the next roll-out, or installs the package `novnc`. " +
   `Until then, \`fleet instance screen ${uuid}\` serves the screen to a VNC viewer`;
 
 /** It never connects by itself, because a guest has one screen, and the newest connection takes it. */

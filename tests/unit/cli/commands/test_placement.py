@@ -61,7 +61,7 @@ def test_remedies_follow_summary_smallest_first(shown: Any) -> None:
         "What would help:",
         "  Ask for 1 vCPU instead of 2: then n1 fits.",
         "  Wait until n1 has 1 vCPU more: then n1 fits.",
-        "  Register a node with room for at least 2 vCPUs, 1024 MiB of memory, 10 GiB of disk. (needs an operator)",
+        "  Register a node with room for at least 2 vCPUs, 1024 MiB of memory, 10 GiB of disk. (needs the admin)",
     ]
 
 
