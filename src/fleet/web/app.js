@@ -79,9 +79,9 @@ const PATH = /^([a-z]*)(?:\/([a-z0-9][\w.-]*))?$/i;
 
 const at = (id) => document.getElementById(id);
 const main = document.querySelector("main");
-const notFound = () => [pageHeader("Not found"), empty("This page does not exist, or your namespace may not see it.")];
+const notFound = () => [pageHeader("Not found"), empty("This page does not exist, or you may not see it.")];
 // Two keys of one namespace can have different rights, and so different views.
-const identity = () => session && [session.namespace, ...session.routes].join();
+const identity = () => session && [session.namespace, session.tag, ...session.routes].join();
 let viewOwner = null;
 
 function navigation(currentPath) {
@@ -114,6 +114,14 @@ function showView() {
   showTitle();
 }
 
+function showRights({ role, tag, read_only: isReadOnly }) {
+  at("rights").classList.toggle("full", role === "owner");
+  patch(at("rights"), [
+    el("span.badge", { title: "Your role" }, isReadOnly ? `${role}, read-only` : role),
+    tag && el("span.badge", { title: "You see only the guests with this tag" }, tag),
+  ]);
+}
+
 function showTitle() {
   document.title = [main.querySelector("h1")?.textContent, "fleet"].filter(Boolean).join(" · ");
 }
@@ -132,7 +140,7 @@ function showSession(reason) {
   patch(at("login-problem"), reason);
   if (!session) return at("key").focus();
   at("user").textContent = at("namespace").value = session.namespace;
-  at("read-only").hidden = !session.read_only;
+  showRights(session);
   showVersion();
   if (viewOwner !== identity()) return showView();
   main.focus();

@@ -21,11 +21,14 @@ const MEMORY_STEP_MB = 128;
 const TPM_MISSING =
   "The state of its TPM is missing. Restore a snapshot that has it. " +
   "A new TPM has none of its secrets, so an encrypted disk then needs its recovery key.";
+const TPM_NEEDS_OWNER = "The state of its TPM is missing. Ask an owner to restore a snapshot that has it.";
+
+const mayRepairTpm = () => may("POST /instances/{uuid}/restore");
 
 const start = ({ node, state, tpm_missing: tpmMissing }) => ({
-  fields: tpmMissing ? [{ name: "new_tpm", label: "Make a new TPM", type: FLAG }] : [],
+  fields: tpmMissing && mayRepairTpm() ? [{ name: "new_tpm", label: "Make a new TPM", type: FLAG }] : [],
   preview: () => [
-    tpmMissing && notice("warn", TPM_MISSING),
+    tpmMissing && notice("warn", mayRepairTpm() ? TPM_MISSING : TPM_NEEDS_OWNER),
     el("p", `The guest ${state === "sleeping" ? "wakes" : "boots"} on ${node}, where its capacity is reserved.`),
   ],
 });

@@ -1,6 +1,6 @@
 // The dialogs of a guest's open screen.
 
-import { get, request } from "../lib/api.js";
+import { get, may, request } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { FLAG, TEXT } from "../lib/types.js";
 import { openAction } from "../ui/dialog.js";
@@ -53,6 +53,6 @@ export function screenDialogs({ uuid, name, virtual_hardware: virtual }) {
   return {
     "Type text": opener(typeText),
     Reset: opener(reset),
-    ...(!virtual?.tablet && { "Exact pointer": opener(addTablet) }),
+    ...(!virtual?.tablet && may("PATCH /instances/{uuid}") && { "Exact pointer": opener(addTablet) }),
   };
 }

@@ -15,10 +15,10 @@ const TONES = new Map([
 const OBJECT_LINKS = new Map([
   ["node", (name) => may("GET /nodes/{name}") && link(`Node ${name}`, `nodes/${name}`)],
   ["instance", (uuid) => link("Show the instance", `instances/${uuid}`)],
-  ["namespace", (name) => link(`Namespace ${name}`, `namespaces/${name}`)],
+  ["namespace", (name) => may("GET /auth/namespaces") && link(`Namespace ${name}`, `namespaces/${name}`)],
 ]);
 const VIEW_LINKS = new Map([
-  ["rules_broken", () => link("Rules", "rules")],
+  ["rules_broken", () => may("GET /rules/check") && link("Rules", "rules")],
   ["maintenance_stuck", () => link("Maintenance", "maintenance")],
   ["operation_failed", failuresLink],
   ["own_operation_failed", failuresLink],
@@ -74,7 +74,7 @@ function doubts(unknown) {
   return notice(
     "warn",
     `Could not find out all about ${subjects}. `,
-    unknown.includes("broken_rules") && [link("Check the rules now", "rules"), ". "],
+    unknown.includes("broken_rules") && may("GET /rules/check") && [link("Check the rules now", "rules"), ". "],
     unknown.includes("failed_operations") && [
       "There are too many failures to examine. ",
       link("Show them", "operations", { state: "failed" }),
