@@ -10,6 +10,7 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.statements import Batch
 from fleet.ledger.networks import addresses, allocation, changes
+from fleet.model.access.actor import FLEET
 from fleet.model.networks.cluster_network import ClusterNetwork
 from tests.benchmarks.create_comparison import TENANTS, in_turns, start
 from tests.benchmarks.creates import CLIENTS, Pace
@@ -33,7 +34,7 @@ def in_crowded_range(server: MariaDBServer, pace: Pace, nodes: int = 1000) -> li
     with ExitStack() as stack:
         plain = start(stack, stack.enter_context(stage(server)), nodes, tenants=TENANTS)
         built = stack.enter_context(stage(server))
-        changes.create(built.database, NETWORK)
+        changes.create(built.database, NETWORK, by=FLEET)
         on_network = start(stack, built, nodes, tenants=TENANTS)
         holder = _fill(built)
         began = time.perf_counter()

@@ -19,6 +19,7 @@ import psutil
 from fleet.client import Client
 from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access import actor
 from fleet.model.nodes.sample import SampleIn
 from fleet.model.storage.storage_pools import PoolSample
 from fleet.trial.control_plane import LocalControlPlane
@@ -164,7 +165,7 @@ def with_custom_resource(server: MariaDBServer, pace: Pace) -> list[Figure]:
         built = stack.enter_context(stage(server))
         built.grow(1000)
         for name in built.names:
-            node_registry.update(built.database, name, {"custom_resources": {"licence": LICENCES}})
+            node_registry.update(built.database, name, {"custom_resources": {"licence": LICENCES}}, by=actor.FLEET)
         body = {**BODY, "custom_resources": {"licence": 1}}
         variants = {
             PLAIN: start(stack, stack.enter_context(stage(server)), 1000),

@@ -6,6 +6,7 @@ from fleet import bootstrap
 from fleet.config import load_settings
 from fleet.ledger.nodes import samples
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from fleet.model.fencing.fence_devices import FenceDevice
 from fleet.model.nodes.sample import SampleIn
 from fleet.services.fencing.recovery_forecast import Forecaster, pause_after
@@ -24,7 +25,7 @@ SHARED = {**METRICS, "storage": "nfs", "disk_total_gb": 4_000_000, "disk_free_gb
 def measure(server: MariaDBServer) -> list[Figure]:
     with stage(server) as built:
         for key, value in SETTINGS.items():
-            cluster_config.store(built.database, key, value)
+            cluster_config.store(built.database, key, value, by=FLEET)
         built.grow(NODES)
         fill_up(built.database, 0.7, 0.1)
         guests = len(rows(built.database, "SELECT 1 FROM charges"))

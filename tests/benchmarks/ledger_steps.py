@@ -20,6 +20,7 @@ from fleet.ledger.plan import AddCharge, Guards, Plan
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.instances import NewInstance
+from fleet.model.access.actor import FLEET
 from fleet.model.lifecycle import InstanceState
 from fleet.model.request import InstanceRequest
 from tests.support.ledger.fleet_setup import rows
@@ -80,7 +81,7 @@ def _running(node_id: int, request: InstanceRequest) -> Plan:
             instance_uuid=uuid, namespace="shop", node_id=node_id, amounts=request.amounts(), settled=True
         ),
         guards=Guards(sample_age_max_seconds=900),
-        instance=NewInstance(uuid, "shop", request, state=InstanceState.RUNNING),
+        instance=NewInstance(uuid, "shop", request, state=InstanceState.RUNNING, by=FLEET),
     )
 
 

@@ -20,6 +20,7 @@ from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from fleet.model.hardware.hardware import HardwareOffer
 from fleet.model.nodes.sample import SampleIn
 from fleet.model.storage import storage_pools
@@ -49,7 +50,7 @@ class Stage:
         for number in range(self.nodes, to):
             name = f"node-{number:05d}"
             declared = {"backend": backend, "arch": "amd64", "labels": {"rack": f"r{number // 8}"}}
-            node_registry.register(self.database, NodeIn(name=name, declared=declared))
+            node_registry.register(self.database, NodeIn(name=name, declared=declared), by=FLEET)
             self.names.append(name)
         self.nodes = max(self.nodes, to)
         self.refresh()
@@ -88,8 +89,8 @@ def stage(server: MariaDBServer, profile: Path | None = None) -> Iterator[Stage]
         database = Database(url)
         migrate(database)
         # The thousands of nodes have no daemons, so one sample must last a whole measurement.
-        cluster_config.store(database, "NODE_METRICS_MAX_AGE_SECONDS", "900")
-        cluster_config.store(database, "RAM_OVERCOMMIT_RATIO", "3.0")  # the workloads are sized for it
+        cluster_config.store(database, "NODE_METRICS_MAX_AGE_SECONDS", "900", by=FLEET)
+        cluster_config.store(database, "RAM_OVERCOMMIT_RATIO", "3.0", by=FLEET)  # the workloads are sized for it
         try:
             yield Stage(server, url, Path(folder), database, profile)
         finally:

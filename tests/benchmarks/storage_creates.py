@@ -15,6 +15,7 @@ from fleet.client import Client
 from fleet.ledger.capacity import cluster
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from fleet.model.base.units import GIB
 from fleet.model.nodes.abilities import Abilities
 from fleet.model.nodes.features import Feature
@@ -75,7 +76,7 @@ def on_rbd(server: MariaDBServer, pace: Pace) -> list[Figure]:
     with ExitStack() as stack:
         built = stack.enter_context(stage(server))
         built.pools[POOL] = RBD_POOL
-        cluster_config.store(built.database, "NEW_DISKS_POOL", POOL)
+        cluster_config.store(built.database, "NEW_DISKS_POOL", POOL, by=FLEET)
         variants = {
             LOCAL: _plain(stack, server, METRICS),
             ON_RBD: replace(start(stack, built, NODES, tenants=TENANTS), bodies=mixed),
@@ -109,7 +110,7 @@ def _plain(stack: ExitStack, server: MariaDBServer, metrics: Mapping[str, Any]) 
 
 def _as_in_production(stack: ExitStack, server: MariaDBServer, bodies: Bodies, *, with_pool: bool = False) -> Variant:
     built = stack.enter_context(stage(server))
-    cluster_config.store(built.database, "CLAIM_ENFORCEMENT", "hard")
+    cluster_config.store(built.database, "CLAIM_ENFORCEMENT", "hard", by=FLEET)
     built.metrics = {**ON_STORAGE, "blobs_free_gb": 500}
     if with_pool:
         built.pools[POOL] = RBD_POOL

@@ -12,6 +12,7 @@ from fleet.ledger.db import migrate
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import releases
 from fleet.ledger.records.control_plane import leases
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import DomainState
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.release import RELEASE
@@ -132,7 +133,7 @@ def test_node_keeps_its_guest_and_works_only_after_its_upgrade(release, tmp_path
             "FLEET_API_URL": f"http://{HOST}:{api.port}",
             "FLEET_NODE_TOKEN_FILE": str(tmp_path / "token"),
         }
-        change_power(rig.context, guest, None, OperationKind.STOP)
+        change_power(rig.context, guest, None, OperationKind.STOP, by=FLEET)
 
         old = [rig.start(daemon, more=node | environment_of(release)) for daemon in ("worker", "resources")]
         advice = "rollout.yml --limit n1"

@@ -28,6 +28,7 @@ from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.snapshots import snapshot_hosts, snapshot_policies
 from fleet.measure.host_health import HostMeter
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.fencing.fence_devices import FenceDevice
 from fleet.model.lifecycle import InstanceState
@@ -333,7 +334,7 @@ def test_the_daemons_work_with_their_accounts(server, redis_urls, tmp_path):
 
 def remove_node_with_certificates(server, rig, delete):
     certificate = "spare 0A 0000000a"
-    node_registry.register(rig.db, NodeIn(name="spare"))
+    node_registry.register(rig.db, NodeIn(name="spare"), by=FLEET)
     node_certificates.record(
         rig.db, Register(node_by_host={"spare": ""}, galera_members=[], issued=certificate, revoked="")
     )

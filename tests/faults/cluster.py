@@ -15,6 +15,7 @@ import psutil
 
 from fleet.ledger.nodes import abilities, samples
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.driver_errors import HypervisorError
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.nodes.node import Scheduling
@@ -67,7 +68,7 @@ class Cluster:
         urls = self.mariadb.url(self.mariadb.create_database()), stack.enter_context(RedisServer()).url()
         self.rig = stack.enter_context(closing(Rig(self.folder, *urls, backend="libvirt" if packages else "simulated")))
         for key, value in SETTINGS.items():
-            cluster_config.store(self.rig.db, key, value)
+            cluster_config.store(self.rig.db, key, value, by=FLEET)
         config = cluster_config.load(self.rig.db)  # the rig has cached the defaults
         self.rig.context = replace(self.rig.context, configuration=lambda: config)
         self.sweeps = True
@@ -131,7 +132,7 @@ class Cluster:
 
     def set_scheduling(self, node: str, scheduling: Scheduling) -> None:
         def stored() -> bool:
-            samples.set_scheduling(self.rig.db, node, scheduling)
+            samples.set_scheduling(self.rig.db, node, scheduling, by=FLEET)
             return True
 
         self.wait(stored, "the database answers")

@@ -1,5 +1,6 @@
 """The kill matrix's scenario for `fleet ctl restore-guests`."""
 
+from fleet.model.access.actor import FLEET
 from fleet.services.revival.revival import Order, Outcome, revive_guests
 from tests.faults.cluster import SOURCE
 from tests.faults.scenarios import Snapshot
@@ -15,7 +16,7 @@ class Revive(Snapshot):
 
     def request(self) -> None:
         def has_begun() -> bool:
-            (revival,) = revive_guests(self.rig.context, Order())
+            (revival,) = revive_guests(self.rig.context, Order(by=FLEET))
             assert revival.state in {Outcome.WAITING, Outcome.RESTORING}, revival
             return revival.state is Outcome.RESTORING
 

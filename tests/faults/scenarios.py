@@ -17,6 +17,7 @@ from fleet.ledger.records import images, operations
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.ledger.records.task_state import tasks
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import DomainState, StopCause
 from fleet.model.instances.sizes import Size
 from fleet.model.networks.interfaces import interfaces_of
@@ -557,15 +558,15 @@ class AutoEvacuate(Outage):
         execute(self.rig.db, "UPDATE tasks SET created_at = created_at - 7200000000")
         execute(self.rig.db, "DELETE FROM fencings")
         self.cluster.fence_agent.reset()
-        cluster_config.store(self.rig.db, "FENCE_AFTER_SECONDS", "1")
+        cluster_config.store(self.rig.db, "FENCE_AFTER_SECONDS", "1", by=FLEET)
 
     def begin(self) -> None:
-        cluster_config.store(self.rig.db, "AUTO_EVACUATE", "true")
+        cluster_config.store(self.rig.db, "AUTO_EVACUATE", "true", by=FLEET)
 
     def resume(self) -> None:
         self.cluster.wait(lambda: any(fencing.task_id for fencing in fencings.listing(self.rig.db, 1)), "a fencing")
         self.await_task()
-        cluster_config.store(self.rig.db, "AUTO_EVACUATE", "false")
+        cluster_config.store(self.rig.db, "AUTO_EVACUATE", "false", by=FLEET)
         self.cluster.revive(SOURCE)
 
     def check(self, *, done: bool) -> None:
@@ -583,7 +584,7 @@ class AutoReturn(AutoEvacuate):
     """The reconciler also switches the source on again."""
 
     def begin(self) -> None:
-        cluster_config.store(self.rig.db, "AUTO_RETURN", "true")
+        cluster_config.store(self.rig.db, "AUTO_RETURN", "true", by=FLEET)
         super().begin()
 
     def resume(self) -> None:
@@ -592,7 +593,7 @@ class AutoReturn(AutoEvacuate):
             return [node.state for node in returns.under_way(self.rig.db)] == ["awaited"]
 
         self.cluster.wait(is_awaited, "the source is switched on")
-        cluster_config.store(self.rig.db, "AUTO_RETURN", "false")
+        cluster_config.store(self.rig.db, "AUTO_RETURN", "false", by=FLEET)
         super().resume()
 
     def check(self, *, done: bool) -> None:

@@ -14,6 +14,7 @@ from fleet.ledger.plan import Outdated, Plan
 from fleet.ledger.records import instances, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import Admitted, Refused
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.lifecycle import InstanceState, OperationKind
@@ -46,7 +47,7 @@ def test_refused_or_outdated_plan_does_not_affect_other_plans(db: Database) -> N
     gone = str(uuid.uuid4())
     outdated = Plan(
         changes=(InstanceChange(uuid=gone, states={InstanceState.RUNNING}, to_state=InstanceState.STOPPED),),
-        events=(Event("instance", gone, "never written", {}),),
+        events=(Event("instance", gone, "never written", {}, by=FLEET),),
     )
 
     outcomes = apply(
@@ -65,9 +66,9 @@ def test_second_of_two_racing_stops_finds_first_operation(
     placement_setup.node(db, ctx, "a")
     made = reschedule_setup.running(ctx, {})
     first: list[str | None] = []
-    meanwhile(lambda: first.append(change_power(ctx, made.uuid, None, OperationKind.STOP).operation_id))
+    meanwhile(lambda: first.append(change_power(ctx, made.uuid, None, OperationKind.STOP, by=FLEET).operation_id))
 
-    assert [change_power(ctx, made.uuid, None, OperationKind.STOP).operation_id] == first
+    assert [change_power(ctx, made.uuid, None, OperationKind.STOP, by=FLEET).operation_id] == first
     assert [found.kind for found in operations.listing(db, 9, instance=made.uuid)].count(OperationKind.STOP) == 1
 
 
@@ -79,7 +80,7 @@ def test_delete_overtaken_by_redirect_goes_to_new_node(
     made = placement_setup.created(ctx)
     meanwhile(lambda: placement_setup.redirected(db, ctx, made))
 
-    deleting = operations.get(db, delete_instance(ctx, made.uuid, None).operation_id)
+    deleting = operations.get(db, delete_instance(ctx, made.uuid, None, by=FLEET).operation_id)
     assert deleting is not None
     assert deleting.node_id == next(node_id for name, node_id in ids.items() if name != made.node)
 
@@ -90,10 +91,10 @@ def test_racing_deletes_release_external_instance_once(
     ctx = placement_setup.context(db)
     placement_setup.node(db, ctx, "a")
     made = placement_setup.created(ctx, {"external": True})
-    meanwhile(lambda: delete_instance(ctx, made.uuid, None))
+    meanwhile(lambda: delete_instance(ctx, made.uuid, None, by=FLEET))
 
     with pytest.raises(NotFound):
-        delete_instance(ctx, made.uuid, None)
+        delete_instance(ctx, made.uuid, None, by=FLEET)
     assert len(fleet_setup.events_of(db, "instance placement released")) == 1
     fleet_setup.assert_exact(db)
 
@@ -105,7 +106,7 @@ def test_constantly_changing_instance_causes_conflict(db: Database, monkeypatch:
     monkeypatch.setattr(submit, "apply", lambda _db, _plans: [Outdated("instance")])
 
     with pytest.raises(Conflict, match="try again"):
-        delete_instance(ctx, made.uuid, None)
+        delete_instance(ctx, made.uuid, None, by=FLEET)
     found = instances.get(db, made.uuid)
     assert found is not None
     assert found.state is InstanceState.RUNNING

@@ -5,6 +5,7 @@ from unittest.mock import patch
 
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.control_plane.leases import LeaseLost
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import DomainState
 from fleet.model.fencing.fence_devices import FenceDevice
 from fleet.model.fencing.fencing import Power
@@ -31,7 +32,7 @@ def fencing_turn(world, trouble):
     def read_power(device, _watch):
         return Power.ON if world.nodes[device.agent].host.is_on else Power.OFF
 
-    cluster_config.store(world.db, "AUTO_EVACUATE", "true")
+    cluster_config.store(world.db, "AUTO_EVACUATE", "true", by=FLEET)
     world.wait(DUE_SECONDS)
     world.reconciler.mark_missing()
     lease = world.reconciler.leadership.acquire()

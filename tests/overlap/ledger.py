@@ -15,6 +15,7 @@ from fleet.ledger.db.schema import metadata
 from fleet.ledger.quotas import quota_limits
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from fleet.model.config.cluster_config import DOCUMENT_DEFAULTS
 
 TENANTS = ("one", "two")
@@ -188,9 +189,9 @@ def _empty_ledger() -> bytes:
         for tenant in TENANTS:
             namespaces.ensure(database, tenant)
         # It refuses nothing, but its counters must verify after every step.
-        quota_limits.put(database, TENANTS[0], lambda _present: {"instances": 1000})
+        quota_limits.put(database, TENANTS[0], lambda _present: {"instances": 1000}, by=FLEET)
         for key, value in SETTINGS.items():
-            cluster_config.store(database, key, value)
+            cluster_config.store(database, key, value, by=FLEET)
         database.close()
         with closing(sqlite3.connect(f"{folder}/ledger.db", isolation_level=None)) as connection:
             connection.execute("DELETE FROM snapshot_policies")  # its start is a real time, which no seed repeats

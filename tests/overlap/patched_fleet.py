@@ -6,6 +6,7 @@ The oracle knows the groups because it has made them, and reads neither the ledg
 from dataclasses import dataclass
 from functools import partial
 
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import DomainState
 from fleet.model.domains.driver_errors import refused
 from fleet.model.lifecycle import OperationKind
@@ -95,7 +96,7 @@ class PatchedFleet(World):
         fields = AVOIDANCES[avoidance](group) | ({"placement": {"node": pin}} if pin else {})
         request = InstanceRequest(name=name, cpus=1, memory_mb=128, disk_gb=1, tags={group: "yes"}, **fields)
         self.ctx.views.refresh()
-        self.uuids[name] = create_instance(self.ctx, namespace, request).uuid
+        self.uuids[name] = create_instance(self.ctx, namespace, request, by=FLEET).uuid
         self.replicas[self.uuids[name]] = Replica(name, (namespace, group))
         self.work()
 
@@ -103,15 +104,15 @@ class PatchedFleet(World):
         return self.replicas[self.uuids[name]]
 
     def power(self, name, kind):
-        change_power(self.ctx, self.uuids[name], None, OperationKind(kind))
+        change_power(self.ctx, self.uuids[name], None, OperationKind(kind), by=FLEET)
         self.replica(name).should_run = kind != "stop"
 
     def begin(self, **options):
         self.settle_seconds = options.get("settle_seconds", 60)
-        return maintenance.start(self.ctx, stop_unmovable=True, **options)
+        return maintenance.start(self.ctx, stop_unmovable=True, by=FLEET, **options)
 
     def proceed(self, node):
-        effect = maintenance.proceed(self.ctx, node)
+        effect = maintenance.proceed(self.ctx, node, by=FLEET)
         self.waived |= {(node, uuid) for uuid in self.unavailable()}
         return effect
 
@@ -122,7 +123,7 @@ class PatchedFleet(World):
         for member in self.shown().members:
             if member.state == "ready" and self.nodes[member.node].host.is_on:
                 nodes.power_off(self, member.node)
-                maintenance.done(self.ctx, member.node)
+                maintenance.done(self.ctx, member.node, by=FLEET)
                 self.clock.sleep(1)
                 nodes.power_on(self, member.node)
 

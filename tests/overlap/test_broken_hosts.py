@@ -13,6 +13,7 @@ from fleet.ledger.checks import troubles
 from fleet.ledger.nodes import blocks, fencings, outages
 from fleet.ledger.records.control_plane import cluster_config, reconcilers
 from fleet.ledger.records.task_state import tasks
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import DomainState
 from fleet.model.domains.driver_errors import Fault, HypervisorError
 from fleet.model.nodes.node import Scheduling
@@ -121,7 +122,7 @@ def site(monkeypatch):
     monkeypatch.setattr(blocker, "unblockable_pools", lambda _ctx: {})  # the reconciler has a key
     with simulated_world() as world:
         site = Site(world)
-        cluster_config.store(world.db, "AUTO_LEAVE_BROKEN_HOST", "true")
+        cluster_config.store(world.db, "AUTO_LEAVE_BROKEN_HOST", "true", by=FLEET)
         do(world, "node n1 4 nfs; pool n1 ceph; create_in_pool rbd; run n1 rbd.create; create nfs; run n1 nfs.create")
         do(world, "node n2 4 nfs; pool n2 ceph; node n3 4 nfs; pool n3 ceph; wait 10")
         yield site
@@ -160,7 +161,7 @@ def test_the_result_is_reported_as_the_loss_of_a_storage(site):
 
 
 def test_nothing_moves_without_the_setting(site):
-    cluster_config.reset(site.world.db, "AUTO_LEAVE_BROKEN_HOST")
+    cluster_config.reset(site.world.db, "AUTO_LEAVE_BROKEN_HOST", by=FLEET)
     site.lose_ceph("n1")
     site.without_carrier = {"n1"}
     site.run(200)
@@ -380,7 +381,7 @@ def test_cancelled_task_is_not_started_again_at_once(site):
 
 @pytest.mark.parametrize("survive", ["none", "node"])
 def test_guests_migrate_after_a_minute_without_a_carrier(site, survive):
-    cluster_config.store(site.world.db, "SURVIVE", survive)
+    cluster_config.store(site.world.db, "SURVIVE", survive, by=FLEET)
     site.without_carrier = {"n1", "n2"}
     site.run(100)
     assert not site.tasks()

@@ -3,6 +3,7 @@
 import pytest
 
 from fleet.ledger.records import images
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict
 from tests.overlap.runs import simulated_world
 from tests.overlap.scripted import do, guest, instance, latest, recover
@@ -52,9 +53,9 @@ def test_neither_iso_can_be_removed_during_the_change(world, stage):
 
     for name in ("red", "blue"):
         with pytest.raises(Conflict):
-            images.remove(world.db, name)
+            images.remove(world.db, name, by=FLEET)
     settle(world)
-    assert images.remove(world.db, "red")
+    assert images.remove(world.db, "red", by=FLEET)
 
 
 def test_cancel_comes_too_late_once_the_drive_may_have_changed(world):

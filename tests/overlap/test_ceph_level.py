@@ -7,6 +7,7 @@ from fleet.agent.fencing.unblocking import Unblocker
 from fleet.agent.node.questions import answer_question
 from fleet.ledger.records import instances
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import DomainState
 from fleet.model.fencing.fence_devices import CEPH, FenceDevice
 from fleet.services.fencing.fence import Fencer
@@ -35,7 +36,7 @@ def world(monkeypatch):
     with simulated_world() as world:
         do(world, "node n1 4 nfs; pool n1 ceph; create_in_pool rbd; run n1 rbd.create; create nfs; run n1 nfs.create")
         do(world, "node n2 4 nfs; pool n2 ceph")
-        cluster_config.store(world.db, "AUTO_EVACUATE", "true")
+        cluster_config.store(world.db, "AUTO_EVACUATE", "true", by=FLEET)
         yield world
 
 

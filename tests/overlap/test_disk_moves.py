@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict
 from fleet.services.fencing import fence_findings
 from fleet.services.inventory import nodes
@@ -210,7 +211,7 @@ def test_only_the_admin_brings_the_stale_source_back():
         [stale] = [leftover for leftover in leftovers.listed(world) if leftover.pool == "default"]
         assert stale.in_use
         assert (instance(world).state, instance(world).pool) == ("lost", "bulk")
-        assume_current(world.ctx, instance(world).uuid, "root", "default")
+        assume_current(world.ctx, instance(world).uuid, "root", "default", by=FLEET)
 
         with pytest.raises(Violation, match="lacks the announced content"):
             do(world, "evacuate n1; lead; wait 20; lead; wait 100; run n2 a.evacuate")
@@ -221,7 +222,7 @@ def test_admin_cannot_overrule_a_current_copy_that_survives(world):
     do(world, f"cordon n2; {FENCE}")
 
     with pytest.raises(Conflict, match="is in pool bulk"):
-        assume_current(world.ctx, instance(world).uuid, "root", "default")
+        assume_current(world.ctx, instance(world).uuid, "root", "default", by=FLEET)
 
 
 def test_admin_ends_the_doubt_of_a_restored_ledger(world):

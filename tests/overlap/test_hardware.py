@@ -7,6 +7,7 @@ import pytest
 
 from fleet.ledger.capacity import charges
 from fleet.ledger.records import instances
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict, InvalidRequest
 from fleet.model.hardware.hardware import Assignment, DeviceGroup, PciDevice, locked_mb_of
 from fleet.model.request import InstanceRequest, Reason
@@ -89,7 +90,7 @@ def test_making_room_frees_a_cell(world):
     do(world, "create_with a dedicated; create_with b dedicated; create_with c dedicated; settle; delete b; settle")
     do(world, f"power a stop; power c stop; settle; {SECOND_NODE} no-smt")
     request = InstanceRequest(cpus=4, memory_mb=512, disk_gb=3, dedicated=True)
-    world.uuids["d"] = make_room.create(world.ctx, instance(world).namespace, request).uuid
+    world.uuids["d"] = make_room.create(world.ctx, instance(world).namespace, request, by=FLEET).uuid
     settle(world)
     assert len(hardware(world, "d").cpus) == 4
     (moved,) = (name for name in "ac" if instance(world, name).node == "n2")
@@ -104,12 +105,12 @@ def test_only_the_operator_moves_a_guest_with_a_device_and_only_while_it_is_stop
         do(world, "power a stop; settle; power a start; migrate a")
     do(world, "cancel a.start")
     with pytest.raises(Conflict, match="only the admin"):
-        migrate_instance(world.ctx, instance(world))
+        migrate_instance(world.ctx, instance(world), by=FLEET)
     assert "would stay behind" in drain.preview(world.ctx, "n1").moves[0].why
 
     forecast = Forecast(world.ctx)
     forecast.migrate(instance(world), replaces_devices=True)
-    answer = migrate_instance(world.ctx, instance(world), replaces_devices=True)
+    answer = migrate_instance(world.ctx, instance(world), replaces_devices=True, by=FLEET)
     assert answer.warnings == forecast.warnings(answer.uuid)
     assert "(nvme) stays behind" in answer.warnings[0]
     do(world, "power a start; settle")
@@ -169,7 +170,7 @@ def test_a_resize_and_its_dry_run_refuse_alike(world, size, options, error):
     do(world, "create_with a paged; settle")
     before = world.db.contents()
     with pytest.raises(error) as real:
-        resize_instance(world.ctx, world.uuids["a"], size, **options)
+        resize_instance(world.ctx, world.uuids["a"], size, by=FLEET, **options)
     with pytest.raises(error) as foreseen:
         explain_again(world.ctx, world.uuids["a"], Reason.RESIZE, target=size, **options)
     assert real.value.detail == foreseen.value.detail

@@ -6,6 +6,7 @@ from contextlib import closing, suppress
 
 import pytest
 
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict
 from fleet.model.tasks.task import MoveState
 from fleet.services.tasks import maintenance, steps
@@ -99,13 +100,13 @@ def tell_to_go_on(fleet, shown):
     if shown.task.reason.startswith("guests return first"):
         problem, _, node = shown.task.reason.partition("`fleet maintenance proceed ")
         assert any(name in problem for name in dead_nodes(fleet)), shown.task.reason
-        maintenance.proceed(fleet.ctx, node.partition("`")[0])  # the oracle waives no sibling for this
+        maintenance.proceed(fleet.ctx, node.partition("`")[0], by=FLEET)  # the oracle waives no sibling for this
         return
     for member in awaited_members(fleet, shown):
         if "maintenance proceed" in member.why:
             fleet.proceed(member.node)
         else:
-            maintenance.skip(fleet.ctx, member.node)
+            maintenance.skip(fleet.ctx, member.node, by=FLEET)
 
 
 def maintain(seed, figures):

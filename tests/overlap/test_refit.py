@@ -2,6 +2,7 @@
 
 import pytest
 
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import InstanceProtected
 from fleet.model.request import Reason
 from fleet.services.explaining.explain import explain_again
@@ -30,7 +31,7 @@ def test_resize_gives_up_the_newest_device_and_names_it(world):
     dry_run = explain_again(world.ctx, uuid, Reason.RESIZE, resources={"nvme": 1})
     hidden = explain_again(world.ctx, uuid, Reason.RESIZE, resources={"nvme": 1}, names_nodes=False)
 
-    answer = resize_instance(world.ctx, uuid, {}, resources={"nvme": 1})
+    answer = resize_instance(world.ctx, uuid, {}, resources={"nvme": 1}, by=FLEET)
     settle(world)
 
     assert world.nodes["n1"].host.guests[uuid].spec.hardware.addresses == [OLDER]
@@ -47,4 +48,4 @@ def test_protected_instance_keeps_its_devices(world):
         with pytest.raises(InstanceProtected):
             take(world, line)
 
-    assert resize_instance(world.ctx, world.uuids["a"], {}, huge_pages_mb=2).warnings == ()
+    assert resize_instance(world.ctx, world.uuids["a"], {}, huge_pages_mb=2, by=FLEET).warnings == ()

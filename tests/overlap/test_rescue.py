@@ -8,6 +8,7 @@ import pytest
 from fleet.ledger.apply import apply
 from fleet.ledger.capacity import charges
 from fleet.ledger.plan import Plan, ReleaseCharges
+from fleet.model.access.actor import FLEET
 from fleet.services.operations.power import end_rescue
 from tests.overlap.patched_fleet import PatchedFleet
 from tests.overlap.runs import simulated_world
@@ -83,7 +84,7 @@ def test_broken_root_is_not_started_after_the_rescue_system_has_ended(world, eve
 
 def test_broken_root_is_not_started_if_the_node_dies_while_the_rescue_ends(world):
     do(world, "run n1 a.rescue")
-    end_rescue.request(world.ctx, instance(world).uuid, "its node is being drained")
+    end_rescue.request(world.ctx, instance(world).uuid, "its node is being drained", by=FLEET)
 
     do(world, FENCE)
 
@@ -92,7 +93,7 @@ def test_broken_root_is_not_started_if_the_node_dies_while_the_rescue_ends(world
 
 def test_start_may_follow_the_requested_end(world):
     do(world, "run n1 a.rescue")
-    end_rescue.request(world.ctx, instance(world).uuid, "its node is being drained")
+    end_rescue.request(world.ctx, instance(world).uuid, "its node is being drained", by=FLEET)
 
     do(world, "power a start")
 

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict
 from fleet.services.operations.disks.disk_move_requests import assume_current
 from tests.overlap.disks import installed
@@ -161,7 +162,7 @@ def test_operator_decides_on_a_copy_that_may_be_incomplete(world, is_trusted):
     assert "--assume-current" in blocked.note
 
     if is_trusted:
-        assume_current(world.ctx, world.uuids["a"], "root", "bulk")
+        assume_current(world.ctx, world.uuids["a"], "root", "bulk", by=FLEET)
     (revival,) = revive(world, rebuild=not is_trusted)
 
     assert revival.disks["root"] == ("kept" if is_trusted else "restored")

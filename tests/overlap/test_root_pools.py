@@ -5,6 +5,7 @@ import pytest
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.records import instances
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from fleet.model.fencing.fence_devices import FenceDevice
 from fleet.model.request import InstanceRequest
 from fleet.services.fencing.recovery_forecast import Forecaster
@@ -51,13 +52,15 @@ def test_guest_restarts_on_a_node_that_shares_only_its_pool(world, default):
 def test_survive_keeps_room_for_a_root_disk_in_a_local_pool(world):
     create(world, bulk="")
     do(world, "resize a disk_gb=6; run n1 a.resize; node n2 2; pool n2")
-    cluster_config.store(world.db, "SURVIVE", "node")
+    cluster_config.store(world.db, "SURVIVE", "node", by=FLEET)
     world.ctx.configuration.forget()
     world.ctx.views.refresh()
     request = InstanceRequest(cpus=1, memory_mb=512, disk_gb=3, pool="bulk")
 
-    assert create_instance(world.ctx, instance(world).namespace, request).code == "out_of_capacity"
-    assert create_instance(world.ctx, instance(world).namespace, request.model_copy(update={"disk_gb": 2})).uuid
+    assert create_instance(world.ctx, instance(world).namespace, request, by=FLEET).code == "out_of_capacity"
+    assert create_instance(
+        world.ctx, instance(world).namespace, request.model_copy(update={"disk_gb": 2}), by=FLEET
+    ).uuid
 
 
 def test_failed_evacuation_leaves_a_shared_home(world):
@@ -75,7 +78,7 @@ def test_create_from_a_snapshot_takes_its_pools_unless_they_were_default(world):
     do(world, "add_disk a logs; run n1 a.add_disk; snapshot a")
     settle(world)
     ((uuid,),) = world.db.rows("SELECT uuid FROM disk_snapshots")
-    cluster_config.store(world.db, "NEW_DISKS_POOL", "fast")
+    cluster_config.store(world.db, "NEW_DISKS_POOL", "fast", by=FLEET)
     world.ctx.configuration.forget()
 
     def pools(**fields):

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from fleet.ledger.apply import apply
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import namespaces
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import Admitted
 from fleet.model.request import InstanceRequest
 from fleet.placement.rules import Constraints
@@ -67,7 +68,7 @@ def broken_by(new, placed):
 def blind_plan(ctx, namespace, create, *, is_enforced):
     """The plan of a decision that has seen no neighbour."""
     body = {"cpus": 1, "memory_mb": 1, "tags": create["tags"], "placement": {"node": create["node"]}}
-    new = prepare(ctx, namespace, InstanceRequest.model_validate(body))
+    new = prepare(ctx, namespace, InstanceRequest.model_validate(body), by=FLEET)
     plan = new.plan(decide(ctx, new.applicant, ctx.views.view()).first_candidate())
     request = InstanceRequest.model_validate({**body, "name": new.uuid, "placement_rules": create["rules"]})
     arrival = plan.charge.arrival and replace(plan.charge.arrival, may_break=not is_enforced)

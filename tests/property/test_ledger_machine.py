@@ -32,6 +32,7 @@ from fleet.ledger.checks.verify import verify
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import samples
 from fleet.ledger.records.control_plane import leases
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import Admitted, AlreadyPlaced, Refused, Stage
 from fleet.model.capacity.resources import Amounts
 from tests.property.clock import Clock
@@ -266,7 +267,7 @@ class LedgerMachine(RuleBasedStateMachine):
 
     @rule(name=st.sampled_from(NAMES), scheduling=st.sampled_from(["enabled", "enabled", "cordoned", "draining"]))
     def schedule(self, name: str, scheduling: str) -> None:
-        samples.set_scheduling(self.db, name, scheduling)
+        samples.set_scheduling(self.db, name, scheduling, by=FLEET)
         self.model.nodes[name].scheduling = scheduling
 
     @rule(

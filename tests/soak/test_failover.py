@@ -16,6 +16,7 @@ import yaml
 from fleet.ledger.db.database_servers import ANSWER_TIMEOUT_SECONDS
 from fleet.ledger.nodes import samples
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from fleet.model.nodes.sample import SampleIn
 from fleet.queue.acl import node_rules
 from fleet.queue.connection import CONSUMER_SECONDS, connect
@@ -80,7 +81,7 @@ def loaded_fleet(folder, database_url, redis_url, redis_servers):
     """Run the daemons and the clients. Afterwards, exactly the acknowledged instances must exist."""
     with closing(Rig(folder, database_url, redis_url)) as rig:
         for key, value in SETTINGS.items():
-            cluster_config.store(rig.db, key, value)
+            cluster_config.store(rig.db, key, value, by=FLEET)
         small = METRICS | {"cpu_threads": NODE_CPUS + 2, "cpu_schedulable": NODE_CPUS}
         samples.publish(rig.db, [SampleIn(name, small) for name in NODES], cluster_config.load(rig.db))
         execute(rig.db, "CREATE TABLE peaks (cpus INT)")

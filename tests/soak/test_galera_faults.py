@@ -24,6 +24,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.migrate import migrate
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from fleet.trial.control_plane import LocalControlPlane
 from tests.benchmarks.stage import Stage
 from tests.support.databases.galera import GaleraCluster
@@ -72,13 +73,13 @@ def stage(cluster, tmp_path):
     with closing(Database(url)) as db:
         migrate(db)
         for key, value in SETTINGS.items():
-            cluster_config.store(db, key, value)
+            cluster_config.store(db, key, value, by=FLEET)
         nodes = {name: {} for name in NODES}
         nodes |= {name: {"labels": {"rack": "b"}} for name in NODES_IN_ONE_RACK}
         nodes[NODE_WITH_ONE_SLOT] = {"max_instances": 1}
         for name, own in nodes.items():
             declared = {"backend": "simulated", "arch": "amd64", **own}
-            node_registry.register(db, node_registry.NodeIn(name=name, declared=declared))
+            node_registry.register(db, node_registry.NodeIn(name=name, declared=declared), by=FLEET)
         built = Stage(server=cluster.members[0], database_url=url, folder=tmp_path, database=db, names=list(nodes))
         built.refresh()
         yield built

@@ -20,6 +20,7 @@ from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.instances import InstanceChange
 from fleet.ledger.records.operations import Ending
 from fleet.ledger.records.task_state import tasks
+from fleet.model.access.actor import FLEET
 from fleet.model.lifecycle import OperationState
 from fleet.model.nodes.sample import SampleIn
 from fleet.services.tasks import maintenance, maintenance_wave, runner
@@ -146,10 +147,10 @@ def test_a_tenth_at_once_needs_few_waves_and_moves(
     lease = leases.acquire(maria, "reconciler", "test", 3600)
     assert lease
     began = time.process_time()
-    forecast = maintenance.start(ctx, nodes_at_once="10%", dry_run=True)
+    forecast = maintenance.start(ctx, nodes_at_once="10%", dry_run=True, by=FLEET)
     print(f"dry run: {forecast.expected_moves} moves, {time.process_time() - began:.1f} s of processor time")
 
-    maintenance.start(ctx, nodes_at_once="10%")
+    maintenance.start(ctx, nodes_at_once="10%", by=FLEET)
     for _ in range(ROUNDS_MAX):
         for task in tasks.activity(maria):
             fleet.publish_if_due()  # on a busy machine, a round of 100 drains can outlast a sample
@@ -165,7 +166,7 @@ def test_a_tenth_at_once_needs_few_waves_and_moves(
         if ready and not any(member.state == "draining" for member in shown.members):
             print(f"{len(ready)} more nodes are ready after {fleet.moves} moves", flush=True)
             for node in ready:
-                maintenance.done(ctx, node)
+                maintenance.done(ctx, node, by=FLEET)
             fleet.publish()
 
     waves = max(member.wave or 0 for member in shown.members)

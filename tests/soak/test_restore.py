@@ -9,6 +9,7 @@ import pytest
 
 from fleet.config.shell_file import write_shell_file
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from fleet.release import RELEASE
 from fleet.trial.control_plane import command_path
 from fleet.trial.embedded_hosts import machine
@@ -79,7 +80,7 @@ class RunbookCluster(Cluster):
     def play_site(self):
         self.fleet("ctl migrate-db")
         for key, value in SETTINGS.items():
-            cluster_config.store(self.rig.db, key, value)
+            cluster_config.store(self.rig.db, key, value, by=FLEET)
         self.start("reconciler")
         self.api = self.stack.enter_context(closing(Api(self.rig)))
         self.client, self.daemons["api"] = self.api.client(), self.api.process

@@ -11,6 +11,7 @@ import pytest
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import events
+from fleet.model.access.actor import FLEET
 from fleet.trial.control_plane import LocalControlPlane, command_path
 from tests.hypervisor.image_files import digest, raw, serving
 from tests.hypervisor.snapshot_files import IMAGE_CONTENT
@@ -400,7 +401,7 @@ def test_timeline_folds_hourly_events_and_pages_without_a_gap(plane: LocalContro
         for number in range(13):
             admin.call("PATCH", "/instances/web", {"tags": {"step": str(number)}}).raise_for_status()
             for _ in range(3):
-                db.unit(lambda conn: events.record(conn, "instance", uuid, "usage", {}))
+                db.unit(lambda conn: events.record(conn, "instance", uuid, "usage", {}, by=FLEET))
 
     page.visit("instances/web?tab=events")
 

@@ -19,6 +19,7 @@ from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from fleet.model.base.timestamps import iso
 from fleet.services.access.authentication import Caller
 from tests.support.api.api_client import client_for
@@ -102,7 +103,7 @@ def only_cpus(answer: httpx.Response, status: int, code: str) -> tuple[int, int,
 def api(db: Database) -> Iterator[Api]:
     """Two namespaces and an admin. All ratios are 1 and the demand clause is off, so limits equal node sizes."""
     for key, value in PLAIN.items():
-        cluster_config.store(db, key, value)
+        cluster_config.store(db, key, value, by=FLEET)
     for name in ("system", *NAMES):
         namespaces.ensure(db, name)
     context = bootstrap.with_parts(load_settings(None, {}), db, lambda _wake: None, {})
@@ -150,7 +151,7 @@ def test_v14_request_over_claim_is_placed_and_reported(api: Api) -> None:
 
 
 def test_v14_hard_mode_denies_overage_without_charging_node(api: Api) -> None:
-    cluster_config.store(api.db, "CLAIM_ENFORCEMENT", "hard")
+    cluster_config.store(api.db, "CLAIM_ENFORCEMENT", "hard", by=FLEET)
     node_id = node(api.db, 64, 65_536, 1_000)
     claim = api.claimed(8, 8192, 80)
     made(api.create(6, 512, 1))

@@ -8,7 +8,6 @@ from anyio.to_thread import run_sync
 
 from fleet.ledger.capacity.admission import can_share
 from fleet.services.base.context import Context
-from fleet.services.operations.creation.create import create_instance
 from fleet.services.operations.creation.create_batch import Result, WaitingCreate, create_batch
 from fleet.services.operations.creation.new_instance import Created
 from fleet.services.scheduling.place import Refusal
@@ -42,7 +41,7 @@ class Batcher:
     async def create(self, create: WaitingCreate, body_bytes: int) -> Created | Refusal:
         """Return or raise what `create_instance` does."""
         if body_bytes > BODY_BYTES_MAX or not can_share(create.request):
-            return await run_sync(create_instance, self._ctx, *create)
+            return await run_sync(create.alone, self._ctx)
         future: asyncio.Future[Result] = asyncio.Future()
         self._waiting.append((create, future))
         if len(self._waiting) >= self._expected:

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from fleet.cli.commands.config import settings_of
+from fleet.model.access.actor import Actor
 
 if TYPE_CHECKING:
     from fleet.ledger.db.database import Database
@@ -31,11 +32,11 @@ def open_database(config: Path | None, *, any_format: bool = False) -> Iterator[
         yield database
 
 
-def operator() -> str:
+def operator() -> Actor:
     """Return the actor for audit events: the user who logged in, even under sudo, and the host."""
     sudo_user = os.environ.get("SUDO_USER") if os.getuid() == 0 else None
     try:
         name = sudo_user or pwd.getpwuid(os.getuid()).pw_name
     except KeyError:
         name = f"uid{os.getuid()}"
-    return f"ctl:{name}@{platform.node() or 'localhost'}"
+    return Actor(f"ctl:{name}@{platform.node() or 'localhost'}")

@@ -15,6 +15,7 @@ from fleet.ledger.records.operations import NewOperation, OperationUpdate
 from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.ledger.records.snapshots.disk_snapshots import DiskSnapshotChange
 from fleet.ledger.records.task_state.tasks import TaskChange
+from fleet.model.access.actor import Actor
 from fleet.model.capacity.admission import NOTHING, AdmissionOutcome, Stage
 from fleet.model.capacity.resources import Amounts
 from fleet.model.capacity.supply import Need
@@ -234,7 +235,7 @@ class Takeover:
 
     uuid: str  # of the adopted instance
     last_start: int  # as it was before the copy of its disks began
-    by: str = ""
+    by: Actor
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

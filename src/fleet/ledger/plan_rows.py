@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 
 from fleet.ledger.db.statements import Batch, StatementResult
 from fleet.ledger.plan import AddCharge, Outdated, Plan, Rollback
-from fleet.ledger.records import cdroms, events, instances, operations
+from fleet.ledger.records import cdroms, instances, operations
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.history import decisions
 from fleet.ledger.records.snapshots import disk_snapshots
@@ -54,7 +54,7 @@ def into(batch: Batch, *plans: Plan) -> Mapping[int, str]:
         if plan.decision is not None:
             decisions.insert(batch, plan.decision)
         for event in plan.events:
-            events.record(batch, *event[:5], by=event.by)
+            event.write(batch)
     return required
 
 

@@ -40,6 +40,7 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instance_queries import instance_names, watches
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.snapshots import snapshot_schedules, unsaved_guests
+from fleet.model.access.actor import FLEET, Actor
 from fleet.model.capacity.admission import Busy, Charge
 from fleet.model.domains.domain import DomainRecord
 from fleet.model.domains.newer_record import DESTRUCTIVE_KINDS, REVISION_MAX, is_later, request_with, with_later_updates
@@ -134,7 +135,7 @@ def update(
     wanted: InstanceUpdate,
     *,
     with_rules: bool,
-    by: str,
+    by: Actor,
     reset_id: str = "",
 ) -> UpdateResult | Busy | Outdated:
     """Write the update, unless it is a dry run, changes nothing, or breaks a constraint without `force`.
@@ -198,7 +199,7 @@ def update(
         return outcome
 
 
-def rename(conn: Connection, instance: InstanceView, name: str, by: str) -> None:
+def rename(conn: Connection, instance: InstanceView, name: str, by: Actor) -> None:
     """The caller has locked the namespace and the instance."""
     result = _changed(instance, InstanceUpdate(name=name), None, reset_id="")
     if result.changed:
@@ -223,7 +224,7 @@ def follow_networks(db: Database, instance: InstanceView) -> InstanceView | None
         changed = [interface for interface in interfaces_of(uuid, request) if interface not in earlier]
         if changed:  # otherwise, what is named hides the new values
             payload = {one.network: {"gateways": one.gateways, "dns": one.dns} for one in changed}
-            events.record(conn, "instance", uuid, SETTINGS_RENEWED, {"networks": payload})
+            events.record(conn, "instance", uuid, SETTINGS_RENEWED, {"networks": payload}, by=FLEET)
         return instances.get(conn, uuid)
 
     if "interfaces" not in instance.request or _with_present_settings(db, instance.request) == instance.request:
@@ -243,7 +244,7 @@ def end_reset(db: Database, uuid: str, reset_id: str) -> None:
         if before.request.get("variables_reset") == reset_id:
             SET_REQUEST.run(conn, uuid=uuid, request=to_json(without_fields(before.request, {"variables_reset"})))
             RAISE_GENERATION.run(conn, nodes=node_ids)
-            events.record(conn, "instance", uuid, VARIABLES_RESET, {})
+            events.record(conn, "instance", uuid, VARIABLES_RESET, {}, by=FLEET)
 
     with suppress(Rollback, Conflict, NoSuch):  # it is being moved or deleted; its next record repeats the call
         db.unit(work)
@@ -287,7 +288,7 @@ def take_record(db: Database, uuid: str, record: DomainRecord) -> bool:
         if takes_all:
             after = replace(after, name=taken.name, request=request_with(before.request, taken))
         result = UpdateResult(before=before, after=after, changed=_differing(before, after))
-        _write(conn, result, [Event("instance", uuid, RECORD_TAKEN, _payload(result), "warning")])
+        _write(conn, result, [Event("instance", uuid, RECORD_TAKEN, _payload(result), "warning", by=FLEET)])
         # Against the lock order, but rare, and a deadlock repeats the work. `address_list` reports a duplicate.
         for address in sorted(addresses.named_in(after.request) - addresses.named_in(before.request)):
             if addresses.hold(conn, uuid, address) is not None:
@@ -441,7 +442,7 @@ def _write(conn: Connection, result: UpdateResult, new_events: Sequence[Event]) 
     if "snapshot_policy" in result.changed:
         unsaved_guests.END_WAIVER.into(batch, uuid=after.uuid)
     for event in new_events:
-        events.record(batch, *event[:5], by=event.by)
+        event.write(batch)
     batch.send()
     if not {"placement_rules", "affinity"}.isdisjoint(result.changed):
         watches.relist(conn, [after.uuid])
@@ -459,14 +460,14 @@ def _payload(result: UpdateResult) -> dict[str, Any]:
     }
 
 
-def _events(result: UpdateResult, by: str) -> list[Event]:
+def _events(result: UpdateResult, by: Actor) -> list[Event]:
     uuid = result.after.uuid
     new = _values(result.after)
     found = [Event("instance", uuid, UPDATED, _payload(result), by=by)]
     if "affinity" in result.changed and new["affinity"]:
         affinity = parse_affinity(new["affinity"])
         if affinity.deprecated:
-            found.append(Event("instance", uuid, DEPRECATED_EVENT, affinity.deprecation(), "warning"))
+            found.append(Event("instance", uuid, DEPRECATED_EVENT, affinity.deprecation(), "warning", by=by))
     if result.own_breaks:
-        found.append(Event("instance", uuid, FORCED, {"rules": result.own_breaks}, "warning", by))
+        found.append(Event("instance", uuid, FORCED, {"rules": result.own_breaks}, "warning", by=by))
     return found + locked_neighbours.events_of(uuid, result.after.name, result.neighbour_breaks, by)

@@ -19,6 +19,7 @@ from fleet.config import load_settings
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_names, node_registry
 from fleet.measure.simulated_node import SimulatedNode
+from fleet.model.access.actor import PROVIDER
 
 # A provider owns the catalogue and the budget.
 NAMES: Final = tuple(f"spawned-{number:02d}" for number in range(1, 21))
@@ -41,7 +42,7 @@ def add_node(db: Database, file: Path, need: Mapping[str, Any]) -> str:
     entry = {"name": name, "arch": need["arch"], "sleepy_pool": need["pool"] == "sleepy", **MACHINE}
     entry["labels"] = {"kind": "simulated"}
     declared = SimulatedNode.model_validate(entry).registration()
-    node_registry.register(db, node_registry.NodeIn(name=declared.pop("name"), declared=declared), by="provider")
+    node_registry.register(db, node_registry.NodeIn(name=declared.pop("name"), declared=declared), by=PROVIDER)
     temporary = file.with_suffix(".new")
     temporary.write_text(yaml.safe_dump({"nodes": [*(old for old in entries(file) if old["name"] != name), entry]}))
     temporary.replace(file)

@@ -16,6 +16,7 @@ from fleet import __version__
 from fleet.ledger.capacity import cluster
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import namespace_keys, namespaces
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import DatabaseUnavailable, FleetError, Unauthenticated
 from fleet.release import RELEASE
 from fleet.services.access import authentication
@@ -53,9 +54,9 @@ def database(sqlite_url: str) -> Iterator[Database]:
     found = Database(sqlite_url)
     migrate_quickly(found)
     for name in ("tenant", "keyless"):
-        namespaces.create(found, name)
-    namespace_keys.create_key(found, "tenant", "k1", namespace_keys.KeySecret(hashed("k1.secret")))
-    namespace_keys.create_key(found, "tenant", "k2", namespace_keys.KeySecret(hashed("k2.secret")))
+        namespaces.create(found, name, by=FLEET)
+    namespace_keys.create_key(found, "tenant", "k1", namespace_keys.KeySecret(hashed("k1.secret")), by=FLEET)
+    namespace_keys.create_key(found, "tenant", "k2", namespace_keys.KeySecret(hashed("k2.secret")), by=FLEET)
     yield found
     found.close()
 
@@ -151,7 +152,7 @@ def test_database_clock_advances_during_outage(database: Database, monkeypatch: 
 def test_cached_token_is_revalidated(authenticator: Authenticator, database: Database, clock: Clock) -> None:
     token = authenticator.login("tenant", "k1.secret", HERE).token
     authenticator.verify(token, HERE)
-    namespace_keys.delete_key(database, "tenant", "k1")
+    namespace_keys.delete_key(database, "tenant", "k1", by=FLEET)
 
     assert authenticator.cached(token) is not None
     clock.now += CACHE_SECONDS
@@ -163,7 +164,7 @@ def test_cached_token_is_revalidated(authenticator: Authenticator, database: Dat
 def test_deleting_process_rejects_key_at_once(authenticator: Authenticator, database: Database) -> None:
     token = authenticator.login("tenant", "k1.secret", HERE).token
     authenticator.verify(token, HERE)
-    namespace_keys.delete_key(database, "tenant", "k1")
+    namespace_keys.delete_key(database, "tenant", "k1", by=FLEET)
 
     authenticator.clear_cache()
 

@@ -12,6 +12,7 @@ import redis
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.records.access import namespaces
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import RateLimited
 from fleet.queue.connection import connect
 from fleet.services.access import failed_logins
@@ -272,7 +273,7 @@ def test_burst_that_cannot_be_recorded_fails_no_login() -> None:
 def test_burst_on_unknown_namespace_is_cluster_event(ledger_url: str) -> None:
     database = Database(ledger_url)
     migrate_quickly(database)
-    namespaces.create(database, "tenant")
+    namespaces.create(database, "tenant", by=FLEET)
     for budget, namespace in ((PAIR, "tenant"), (PAIR, "absent"), ("logins", "")):
         failed_logins.record_limit(database, FailureCounter(budget=budget, address=HERE, namespace=namespace))
 

@@ -15,6 +15,7 @@ from starlette.testclient import WebSocketDenialResponse
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from tests.hypervisor.image_files import raw, serving
 from tests.support.api.api_client import admin_on_sqlite
 from tests.support.api.served import METRICS, As, assert_problem
@@ -78,8 +79,8 @@ class KeyHolders:
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KeyHolders]:
     folder = tmp_path_factory.mktemp("read-only")
     with admin_on_sqlite(folder) as admin, closing(Database(f"sqlite:///{folder}/ledger.db")) as db:
-        cluster_config.store(db, "NODE_METRICS_MAX_AGE_SECONDS", "900")
-        cluster_config.store(db, "SCHEDULER_CACHE_TIMEOUT", "0")
+        cluster_config.store(db, "NODE_METRICS_MAX_AGE_SECONDS", "900", by=FLEET)
+        cluster_config.store(db, "SCHEDULER_CACHE_TIMEOUT", "0", by=FLEET)
         yield KeyHolders(admin, folder / "ledger.db", fill(admin, db))
 
 

@@ -20,6 +20,7 @@ import pytest
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import namespace_keys, namespaces
+from fleet.model.access.actor import FLEET
 from fleet.services.access.authentication import CACHE_SECONDS, REVOCATION_SECONDS, Authenticator, hashed
 from tests.servers import HOST, wait_until
 from tests.support.api.authenticator_setup import HERE, SECRET, Clock, Counted
@@ -186,7 +187,7 @@ class SlowLedger:
     def credentials(self, *arguments: Any, **more: Any) -> list[namespace_keys.Credential]:
         found = self._read(*arguments, **more)
         if self.delete_during_read:
-            namespace_keys.delete_key(self._database, "tenant", "k1")
+            namespace_keys.delete_key(self._database, "tenant", "k1", by=FLEET)
             self._clock.now += REVOCATION_SECONDS
         return found
 
@@ -196,8 +197,8 @@ def test_slow_read_does_not_extend_cache_lifetime(ledger_url: str, monkeypatch: 
 
     database, clock = Database(ledger_url), Clock()
     migrate(database)
-    namespaces.create(database, "tenant")
-    namespace_keys.create_key(database, "tenant", "k1", namespace_keys.KeySecret(hashed("k1.secret")))
+    namespaces.create(database, "tenant", by=FLEET)
+    namespace_keys.create_key(database, "tenant", "k1", namespace_keys.KeySecret(hashed("k1.secret")), by=FLEET)
     authenticator = Authenticator(database, secret=SECRET, clock=clock, elapsed=clock, failures=Counted())
     token = authenticator.login("tenant", "k1.secret", HERE).token
     slow = SlowLedger(database, clock, monkeypatch)

@@ -13,6 +13,7 @@ import pytest
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import images
+from fleet.model.access.actor import FLEET
 from fleet.model.image import Image, ImageFile, ImageFormat
 from tests.support.api.cli_setup import created
 from tests.support.api.served import As, Fleet, Served, assert_problem, clean_environment, served_on
@@ -37,7 +38,7 @@ def served(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
             running.node(f"sim-{number:02d}")
         admin.post("/auth/namespaces", {"name": "shop"}).raise_for_status()
         with closing(Database(running.database_url)) as db:
-            images.add(db, TINY)
+            images.add(db, TINY, by=FLEET)
         moved = {"name": "moved", "cpus": 1, "memory_mb": 64, "placement": {"node": "sim-01"}}
         uuid = admin.post("/instances", moved).json()["uuid"]
         with closing(Database(running.database_url)) as db:

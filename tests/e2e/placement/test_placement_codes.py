@@ -12,6 +12,7 @@ import pytest
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from tests.servers import MariaDBServer, fresh_database
 from tests.support.api.served import METRICS, As, Served
 from tests.support.databases.quick_schema import migrate_quickly
@@ -86,7 +87,7 @@ def test_missing_cluster_strategy_fails_only_requests_that_use_it(tmp_path: Path
     database = Database(url)
     migrate_quickly(database)
     # As written by `fleet ctl set-config` on a machine that had the package.
-    cluster_config.store(database, "PLACEMENT_STRATEGY", "by-rack")
+    cluster_config.store(database, "PLACEMENT_STRATEGY", "by-rack", by=FLEET)
     database.close()
     with Served(tmp_path, url, redis_url, workers=1) as own, own.admin() as me:
         register(me, "plain", {})

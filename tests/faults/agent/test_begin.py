@@ -13,6 +13,7 @@ from fleet.agent.creation import preflight
 from fleet.agent.engine.dispatch import carry_out
 from fleet.ledger.nodes import samples
 from fleet.ledger.records import operations
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import DomainState
 from fleet.model.errors import ApiUnavailable, DatabaseUnavailable
 from fleet.model.lifecycle import OperationKind
@@ -79,9 +80,9 @@ def test_common_operations_take_two_calls(rig: Rig, host: Host, is_measured: boo
     created = rig.create()
     assert calls_of(rig, created.operation_id, machine=machine) == ["operation.begin", "create.done"]
     for kind in (OperationKind.STOP, OperationKind.START, OperationKind.REBOOT):
-        operation = change_power(rig.context, created.uuid, None, kind).operation_id
+        operation = change_power(rig.context, created.uuid, None, kind, by=FLEET).operation_id
         assert calls_of(rig, operation, machine=machine) == ["operation.begin", "power.done"]
-    operation = delete_instance(rig.context, created.uuid, None).operation_id
+    operation = delete_instance(rig.context, created.uuid, None, by=FLEET).operation_id
     assert calls_of(rig, operation, machine=machine) == ["operation.begin", "delete.done"]
 
 
@@ -115,7 +116,7 @@ def test_result_wakes_the_operation_that_was_requested_meanwhile(rig: Rig) -> No
 
     def request_stop(point: str) -> None:
         if point == "worker_after_hypervisor_create":
-            stops.append(change_power(rig.context, created.uuid, None, OperationKind.STOP).operation_id)
+            stops.append(change_power(rig.context, created.uuid, None, OperationKind.STOP, by=FLEET).operation_id)
             woken.clear()
 
     assert rig.carry_out(created.operation_id, fault=request_stop) is WorkResult.DONE
@@ -133,7 +134,7 @@ def test_result_wakes_the_operation_that_began_to_wait_during_its_call(
     def read_lease_and_stall(*arguments):
         monkeypatch.setattr(operations, "held", read_lease)
         leased = read_lease(*arguments)
-        stops.append(change_power(rig.context, created.uuid, None, OperationKind.STOP).operation_id)
+        stops.append(change_power(rig.context, created.uuid, None, OperationKind.STOP, by=FLEET).operation_id)
         assert rig.carry_out(stops[0]) is WorkResult.WAITS
         woken.clear()
         return leased
@@ -151,9 +152,9 @@ def test_operation_wakes_itself_if_the_one_before_ends_just_before_it_waits(
     created = rig.create()
     leased = operations.lease(rig.db, created.operation_id, "a worker at work", 600)
     if kind is OperationKind.DELETE:
-        waiting = delete_instance(rig.context, created.uuid, None).operation_id
+        waiting = delete_instance(rig.context, created.uuid, None, by=FLEET).operation_id
     else:
-        waiting = change_power(rig.context, created.uuid, None, kind).operation_id
+        waiting = change_power(rig.context, created.uuid, None, kind, by=FLEET).operation_id
     woken = []
     rig.context = replace(rig.context, wake=lambda wake_up: woken.append(wake_up.operation_uuid))
 
@@ -175,7 +176,7 @@ def test_create_is_marked_before_the_hypervisor_hears_of_it(rig: Rig, host: Host
         rig.carry_out(created.operation_id, machine=host, fault=raising_at("worker_before_hypervisor_create", Crash()))
     assert may_have_domain(rig.db, created.uuid)
 
-    samples.set_scheduling(rig.db, created.node, Scheduling.CORDONED)
+    samples.set_scheduling(rig.db, created.node, Scheduling.CORDONED, by=FLEET)
     host.available_mb = 0
     expire_leases(rig)
     assert calls_of(rig, created.operation_id, machine=host) == ["operation.begin", "create.done"]
@@ -187,7 +188,7 @@ def test_create_is_marked_before_the_hypervisor_hears_of_it(rig: Rig, host: Host
 def test_create_on_unfit_node_can_still_leave_after_an_accident(rig: Rig, host: Host, flaw: str, accident: str) -> None:
     created = rig.create()
     if flaw == "cordon":
-        samples.set_scheduling(rig.db, created.node, Scheduling.CORDONED)
+        samples.set_scheduling(rig.db, created.node, Scheduling.CORDONED, by=FLEET)
     elif flaw == "memory":
         host.available_mb -= 1
     else:
@@ -210,7 +211,7 @@ def test_create_that_ends_at_once_is_not_marked(rig: Rig) -> None:
     exhausted = rig.create()
     execute(rig.db, "UPDATE operations SET attempts = attempts_max WHERE uuid = :uuid", uuid=exhausted.operation_id)
     deleted = rig.create()
-    delete_instance(rig.context, deleted.uuid, None)
+    delete_instance(rig.context, deleted.uuid, None, by=FLEET)
 
     for created in (cancelled, exhausted, deleted):
         assert rig.carry_out(created.operation_id) in {WorkResult.CANCELLED, WorkResult.FAILED}
@@ -229,7 +230,7 @@ def test_worker_makes_the_calls_itself_after_an_error_of_the_database(rig: Rig) 
 
 def test_worker_that_stalls_after_its_first_call_leaves_the_guest_alone(rig: Rig) -> None:
     uuid = running(rig, "n1")
-    stop = change_power(rig.context, uuid, None, OperationKind.STOP).operation_id
+    stop = change_power(rig.context, uuid, None, OperationKind.STOP, by=FLEET).operation_id
     times = [0.0]
 
     def stall(point: str) -> None:
@@ -258,7 +259,7 @@ def test_forced_stops_get_past_a_file_system_that_hangs(rig: Rig, host: Host, mo
     monkeypatch.setattr(preflight, "MEASURE_SECONDS", 0.01)
     measuring = threading.Lock()
     for uuid in uuids:
-        stop = change_power(rig.context, uuid, None, OperationKind.STOP, force=True).operation_id
+        stop = change_power(rig.context, uuid, None, OperationKind.STOP, force=True, by=FLEET).operation_id
         assert rig.carry_out(stop, machine=host, measuring=measuring) is WorkResult.DONE
     assert measuring.locked()
     assert len(hanging) <= 1

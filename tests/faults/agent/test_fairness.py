@@ -7,6 +7,7 @@ import pytest
 
 from fleet.ledger.records import images
 from fleet.ledger.records.access import namespaces
+from fleet.model.access.actor import FLEET
 from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operations.operation import WorkResult
@@ -38,7 +39,7 @@ pytestmark = pytest.mark.system
 def accept(rig: Rig, namespace: str, **fields):
     namespaces.ensure(rig.db, namespace)
     request = {"cpus": 1, "memory_mb": 64, "disk_gb": 1, "placement": {"node": "n1"}, **fields}
-    return create_instance(rig.context, namespace, InstanceRequest.model_validate(request))
+    return create_instance(rig.context, namespace, InstanceRequest.model_validate(request), by=FLEET)
 
 
 def running(rig: Rig, namespace: str, count: int) -> list[str]:
@@ -82,7 +83,7 @@ def seconds_until_end(rig: Rig, accepted, state: OperationState = OperationState
 
 
 def forced_stop(rig: Rig, uuid: str):
-    return change_power(rig.context, uuid, None, OperationKind.STOP, force=True)
+    return change_power(rig.context, uuid, None, OperationKind.STOP, force=True, by=FLEET)
 
 
 @pytest.mark.parametrize(
@@ -90,7 +91,7 @@ def forced_stop(rig: Rig, uuid: str):
     ["stop", "download", "create", *(pytest.param(kind, marks=pytest.mark.soak) for kind in ("reboot", "delete"))],
 )
 def test_flood_of_one_tenant_does_not_delay_another(rig: Rig, start_api, flood: str) -> None:
-    images.add(rig.db, IMAGE)
+    images.add(rig.db, IMAGE, by=FLEET)
     stopped, deleted = running(rig, "quiet", 2)
     if flood in {"download", "create"}:
         for _ in range(FLOOD):
@@ -98,33 +99,33 @@ def test_flood_of_one_tenant_does_not_delay_another(rig: Rig, start_api, flood: 
     else:
         for uuid in running(rig, "noisy", FLOOD):
             if flood == "delete":
-                delete_instance(rig.context, uuid, None)
+                delete_instance(rig.context, uuid, None, by=FLEET)
             else:
-                change_power(rig.context, uuid, None, OperationKind(flood))
+                change_power(rig.context, uuid, None, OperationKind(flood), by=FLEET)
     slow_call = {"stop": "shutdown", "reboot": "shutdown", "download": "fetch_image"}.get(flood, flood)
     start_worker(rig, start_api, **{slow_call: FOR_EVER})
     wait_until_leased(rig, 4 if flood in {"create", "delete"} else 16)  # only those that wait give up their slot
 
     assert seconds_until_end(rig, forced_stop(rig, stopped)) < PROMISED_SECONDS
     if flood != "delete":  # the node's hypervisor is slow for every delete
-        assert seconds_until_end(rig, delete_instance(rig.context, deleted, None)) < PROMISED_SECONDS
+        assert seconds_until_end(rig, delete_instance(rig.context, deleted, None, by=FLEET)) < PROMISED_SECONDS
 
 
 def test_delete_and_cancel_end_the_wait_for_a_guest_or_a_download(rig: Rig, start_api) -> None:
-    images.add(rig.db, IMAGE)
+    images.add(rig.db, IMAGE, by=FLEET)
     guests = running(rig, "tenant", 4)
     kinds = [OperationKind.STOP, OperationKind.REBOOT] * 2
-    waits = [change_power(rig.context, uuid, None, kind) for uuid, kind in zip(guests, kinds, strict=True)]
+    waits = [change_power(rig.context, uuid, None, kind, by=FLEET) for uuid, kind in zip(guests, kinds, strict=True)]
     creates = [accept(rig, "tenant", image="large") for _ in range(2)]
     start_worker(rig, start_api, shutdown=FOR_EVER, fetch_image=FOR_EVER)
     wait_until_leased(rig, 6)
 
     for wait in (*waits[:2], creates[0]):
-        assert seconds_until_end(rig, delete_instance(rig.context, wait.uuid, None)) < PROMISED_SECONDS
+        assert seconds_until_end(rig, delete_instance(rig.context, wait.uuid, None, by=FLEET)) < PROMISED_SECONDS
         seconds_until_end(rig, wait, OperationState.CANCELLED)
     for wait in (*waits[2:], creates[1]):
         began = time.monotonic()
-        cancel(rig.context, rig.operation(wait.operation_id))
+        cancel(rig.context, rig.operation(wait.operation_id), by=FLEET)
         seconds_until_end(rig, wait, OperationState.CANCELLED)
         assert time.monotonic() - began < PROMISED_SECONDS
 

@@ -11,6 +11,7 @@ from fleet.agent.node.guests import GuestWatcher
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import events, operations
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import DomainState, StopCause
 from fleet.model.domains.driver_errors import Fault, HypervisorError
 from fleet.model.domains.guest_info import GuestInfo
@@ -109,7 +110,7 @@ def test_start_after_restart_is_tried_again_when_its_node_refuses(
 
 
 def test_stopped_instance_stays_off_after_its_host_restarted(rig: Rig, guest: str) -> None:
-    stop = change_power(rig.context, guest, None, OperationKind.STOP).operation_id
+    stop = change_power(rig.context, guest, None, OperationKind.STOP, by=FLEET).operation_id
     assert stop
     rig.carry_out(stop)
     put(rig, guest, DomainState.SHUT_OFF, StopCause.HOST)
@@ -151,7 +152,7 @@ def test_unreachable_hypervisor_or_missing_domain_changes_nothing(rig: Rig, gues
 
 
 def test_operation_under_way_is_left_to_its_worker(rig: Rig, guest: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    stop = change_power(rig.context, guest, None, OperationKind.STOP).operation_id
+    stop = change_power(rig.context, guest, None, OperationKind.STOP, by=FLEET).operation_id
     assert stop
     put(rig, guest, DomainState.SHUT_OFF, StopCause.GUEST)
     look(rig, guest)
@@ -165,7 +166,7 @@ def test_operation_under_way_is_left_to_its_worker(rig: Rig, guest: str, monkeyp
     def domains(self: SimulatedHypervisor) -> object:
         found = listed(self)
         monkeypatch.undo()
-        start = change_power(rig.context, guest, None, OperationKind.START).operation_id
+        start = change_power(rig.context, guest, None, OperationKind.START, by=FLEET).operation_id
         assert start
         rig.carry_out(start)
         return found

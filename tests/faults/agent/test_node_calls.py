@@ -24,6 +24,7 @@ from fleet.api.lane_threads import THREADS
 from fleet.backoff import phase
 from fleet.config import load_settings
 from fleet.ledger.records import events, operations
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import MigrationEndpoint, StopCause
 from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.errors import ApiUnavailable, DatabaseUnavailable, Forbidden, InvalidRequest, OperationLeaseLost
@@ -69,7 +70,7 @@ def moving(rig: Rig) -> tuple[str, str, AsNode, AsNode]:
     """Return an instance, its new migration, the source and the destination."""
     instance = rig.instance(running(rig))
     source, destination = ("n1", "n2") if instance.node == "n1" else ("n2", "n1")
-    operation = migrate_instance(rig.context, instance, destination).operation_id
+    operation = migrate_instance(rig.context, instance, destination, by=FLEET).operation_id
     return instance.uuid, operation, rig.as_node(source), rig.as_node(destination)
 
 

@@ -6,6 +6,7 @@ import pytest
 
 from fleet.ledger.records import events, operations
 from fleet.ledger.records.operations import ERROR_CHARACTERS_MAX
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import MigrationEndpoint
 from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.errors import InvalidRequest
@@ -50,7 +51,7 @@ def test_false_reports_leave_guest_movable(rig):
         with pytest.raises(InvalidRequest):
             guests.report_worker(node.scope, "n1", Abilities(version="1", **fields))
 
-    assert isinstance(migrate_instance(rig.context, rig.instance(uuid), "n2"), Migrating)
+    assert isinstance(migrate_instance(rig.context, rig.instance(uuid), "n2", by=FLEET), Migrating)
     assert rig.differences() == []
 
 
@@ -114,7 +115,7 @@ def test_migration_works_with_node_token_and_redis_acl_only(rig, start_api):
 
     rig.driver("n2").delete(guest.uuid)
     rig.publish()
-    assert isinstance(migrate_instance(rig.context, rig.instance(guest.uuid), "n2"), Migrating)
+    assert isinstance(migrate_instance(rig.context, rig.instance(guest.uuid), "n2", by=FLEET), Migrating)
     wait_for(rig, has_moved, what="the guest has migrated")
 
     assert (rig.instance(guest.uuid).state, rig.differences()) == (InstanceState.RUNNING, [])

@@ -8,6 +8,7 @@ import pytest
 from fleet.ledger.checks import halted_guests
 from fleet.ledger.records import events
 from fleet.measure import ThisMachine
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import DomainState
 from fleet.model.domains.driver_errors import StorageOffline
 from fleet.model.lifecycle import OperationKind
@@ -38,9 +39,9 @@ def test_only_guests_with_a_disk_in_the_pool_wait(site: Outage) -> None:
 
     plain = site.create("web", placement={"node": "n1"})
     assert site.carry_out(plain.operation_id, require_pool=offline) is WorkResult.DONE
-    stop = change_power(site.context, guest.uuid, None, OperationKind.STOP, force=True)
+    stop = change_power(site.context, guest.uuid, None, OperationKind.STOP, force=True, by=FLEET)
     assert site.carry_out(stop.operation_id, require_pool=offline) is WorkResult.DONE
-    delete = delete_instance(site.context, guest.uuid, None).operation_id
+    delete = delete_instance(site.context, guest.uuid, None, by=FLEET).operation_id
     assert site.carry_out(delete, require_pool=offline) is WorkResult.WAITS
     assert site.operation(delete).error == "waits for its node's storage: pool bulk is offline"
     assert "/srv" not in str(events.listing(site.db, "instance", guest.uuid))
@@ -50,7 +51,7 @@ def test_delete_stops_the_guest_before_it_waits(site: Outage) -> None:
     site.publish("n1", storage_pools=POOLS)
     guest = site.create("db", data_disks=DISKS)
     site.carry_out(guest.operation_id)
-    delete = delete_instance(site.context, guest.uuid, None).operation_id
+    delete = delete_instance(site.context, guest.uuid, None, by=FLEET).operation_id
 
     assert site.carry_out(delete, require_pool=offline) is WorkResult.WAITS
     assert site.states("n1") == {"db": DomainState.SHUT_OFF}
@@ -112,12 +113,12 @@ def test_full_pool_lets_only_a_forced_stop_and_a_delete_pass(site: Outage) -> No
     carry_out = partial(site.carry_out, stalled_pools=lambda: ["bulk"])
 
     assert carry_out(site.create("web", placement={"node": "n1"}).operation_id) is WorkResult.DONE
-    stop = change_power(site.context, guest.uuid, None, OperationKind.STOP, force=True).operation_id
+    stop = change_power(site.context, guest.uuid, None, OperationKind.STOP, force=True, by=FLEET).operation_id
     assert carry_out(stop) is WorkResult.DONE
-    start = change_power(site.context, guest.uuid, None, OperationKind.START).operation_id
+    start = change_power(site.context, guest.uuid, None, OperationKind.START, by=FLEET).operation_id
     assert carry_out(start) is WorkResult.WAITS
     assert site.operation(start).error == "waits for its node's storage: pool bulk is full"
-    assert carry_out(delete_instance(site.context, guest.uuid, None).operation_id) is WorkResult.DONE
+    assert carry_out(delete_instance(site.context, guest.uuid, None, by=FLEET).operation_id) is WorkResult.DONE
 
 
 def test_running_guests_that_wait_for_a_pool_need_attention(site: Outage) -> None:
@@ -130,7 +131,7 @@ def test_running_guests_that_wait_for_a_pool_need_attention(site: Outage) -> Non
     for name, fields in guests.items():
         created = site.create(name, placement={"node": "n1"}, **fields)
         site.carry_out(created.operation_id)
-    site.carry_out(change_power(site.context, created.uuid, None, OperationKind.STOP).operation_id)
+    site.carry_out(change_power(site.context, created.uuid, None, OperationKind.STOP, by=FLEET).operation_id)
     site.carry_out(site.create("elsewhere", placement={"node": "n2"}, data_disks=DISKS).operation_id)
 
     for cause, fields in {"pool_offline": {"offline": "it hangs"}, "pool_full": {"is_full": True}}.items():

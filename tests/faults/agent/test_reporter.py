@@ -22,6 +22,7 @@ from fleet.ledger.nodes.node_certificates import Register
 from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records import operations
 from fleet.measure import Paths, Reservations, ThisMachine
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import Domain, DomainState, PauseReason, StopCause
 from fleet.model.domains.driver_errors import Fault, HypervisorError
 from fleet.model.domains.guest_info import GuestInfo
@@ -133,7 +134,7 @@ def test_idle_node_makes_two_calls_a_minute(rig: Rig, node: Node) -> None:
 
 def test_pending_resize_costs_no_call_until_the_domain_changes(rig: Rig, node: Node) -> None:
     uuid = running(rig, "n1", max_cpus=1)
-    rig.carry_out(resize_instance(rig.context, uuid, {"cpus": 2}).operation_id)
+    rig.carry_out(resize_instance(rig.context, uuid, {"cpus": 2}, by=FLEET).operation_id)
     assert_sizes(rig, uuid, Size(1, 512, 1), Size(2, 512, 1))
     node.settle()
     assert node.live(5 * REPORT_SECONDS) == ["nodes.report"] * 5
@@ -202,7 +203,7 @@ def test_adoption_is_seen_at_its_notice_or_at_the_next_report(rig: Rig, node: No
     node.settle()
     node.driver.put(replace(FOREIGN, owned=True))  # as after the loss of the ledger
     asking = replace(rig.context, ask=lambda _node_id, question: answer_question(rig.drivers, "n1", question))
-    adopt(asking, "n1", FOREIGN.uuid)
+    adopt(asking, "n1", FOREIGN.uuid, by=FLEET)
     assert rig.context.flush_wake_ups(WAIT_SECONDS_MAX)
     assert rig.inbox().take(1) == NOTICE
 
@@ -275,7 +276,7 @@ def test_node_that_is_registered_again_gets_its_guests_and_abilities_back(rig: R
     node.driver.abilities = lambda: Abilities(version="9.0")
     node.settle()
     lost_node.give_up(rig.context, "n1", Caller(namespace="system"))
-    node_registry.register(rig.db, NodeIn(name="n1", declared={"backend": "simulated"}))
+    node_registry.register(rig.db, NodeIn(name="n1", declared={"backend": "simulated"}), by=FLEET)
     node.hint(Hint.NOTICE)
 
     assert rig.instance(uuid).state is InstanceState.RUNNING
@@ -302,12 +303,12 @@ def test_unchanged_report_is_one_statement(rig: Rig, node: Node, injector: Injec
 def test_worker_follows_its_node_to_a_new_id(rig: Rig, node: Node) -> None:
     node.control = NodeScope(rig.db, rig.context)
     node.settle()
-    samples.remove_node(rig.db, "n1")
+    samples.remove_node(rig.db, "n1", by=FLEET)
     execute(rig.db, "UPDATE nodes SET name = 'former' WHERE name = 'n1'")
     node.live(REPORT_SECONDS)
     assert node.reporter.report.node_ids() == []
 
-    again, _ = node_registry.register(rig.db, NodeIn(name="n1", declared={"backend": "simulated"}))
+    again, _ = node_registry.register(rig.db, NodeIn(name="n1", declared={"backend": "simulated"}), by=FLEET)
     node.live(reporter.UNREGISTERED_SECONDS)
     assert node.reporter.report.node_ids() == [again.node_id]
 

@@ -13,6 +13,7 @@ from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.nodes import node_names, node_registry, samples
 from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records import events, operations
+from fleet.model.access.actor import FLEET
 from fleet.model.lifecycle import InstanceState, OperationState
 from fleet.model.nodes.node import Scheduling
 from fleet.model.operations.operation import WorkResult
@@ -64,7 +65,7 @@ def assert_gone(rig: Rig, uuid: str) -> None:
 @pytest.mark.system
 def test_redirected_create_survives_worker_kill_before_wake_up(rig: Rig) -> None:
     created = rig.create()
-    samples.set_scheduling(rig.db, created.node, Scheduling.CORDONED)
+    samples.set_scheduling(rig.db, created.node, Scheduling.CORDONED, by=FLEET)
     rig.wait_for_kill(rig.start_worker(faults="worker_after_redirect:kill"), "worker_after_redirect")
     rig.sweep()
     rig.start_worker()
@@ -206,7 +207,7 @@ def test_preflight_proceeds_if_no_other_node_has_room(
 ) -> None:
     rig = with_faults(rig_of, tmp_path, (reset_ledger_url, redis_url), {}, node_count=1)
     created = rig.create()
-    samples.set_scheduling(rig.db, created.node, Scheduling.CORDONED)
+    samples.set_scheduling(rig.db, created.node, Scheduling.CORDONED, by=FLEET)
 
     assert rig.carry_out(created.operation_id) is WorkResult.DONE
     assert_made_once(rig, created.uuid)
@@ -215,7 +216,7 @@ def test_preflight_proceeds_if_no_other_node_has_room(
 def test_pinned_create_is_never_redirected(rig: Rig) -> None:
     created = rig.create()
     rig.pin(created.uuid, created.node)
-    samples.set_scheduling(rig.db, created.node, Scheduling.CORDONED)
+    samples.set_scheduling(rig.db, created.node, Scheduling.CORDONED, by=FLEET)
 
     assert rig.carry_out(created.operation_id) is WorkResult.DONE
     assert rig.homes(created.uuid) == [created.node]
@@ -225,7 +226,7 @@ def test_create_that_is_pinned_elsewhere_is_redirected_to_its_pin(rig: Rig) -> N
     created = rig.create()
     pin = next(name for name in node_names.ids(rig.db) if name != created.node)
     rig.pin(created.uuid, pin)
-    samples.set_scheduling(rig.db, created.node, Scheduling.CORDONED)
+    samples.set_scheduling(rig.db, created.node, Scheduling.CORDONED, by=FLEET)
 
     assert rig.carry_out(created.operation_id) is WorkResult.REDIRECTED
     assert rig.carry_out(created.operation_id) is WorkResult.DONE
@@ -234,7 +235,7 @@ def test_create_that_is_pinned_elsewhere_is_redirected_to_its_pin(rig: Rig) -> N
 
 def test_delete_ends_unstarted_create(rig: Rig) -> None:
     created = rig.create()
-    deleting = delete_instance(rig.context, created.uuid, None)
+    deleting = delete_instance(rig.context, created.uuid, None, by=FLEET)
 
     assert rig.carry_out(deleting.operation_id) is WorkResult.DONE
     assert rig.operation(created.operation_id).state is OperationState.CANCELLED
@@ -246,7 +247,7 @@ def test_delete_waits_for_running_create(rig: Rig) -> None:
     created = rig.create()
     leased = operations.lease(rig.db, created.operation_id, "a worker at work", 60)
     assert leased is not None
-    deleting = delete_instance(rig.context, created.uuid, None)
+    deleting = delete_instance(rig.context, created.uuid, None, by=FLEET)
 
     assert rig.carry_out(deleting.operation_id) is WorkResult.WAITS
     assert rig.operation(deleting.operation_id).attempts == 0
@@ -261,7 +262,7 @@ def test_delete_waits_for_running_create(rig: Rig) -> None:
 
 def test_create_of_instance_that_is_being_deleted_makes_nothing(rig: Rig) -> None:
     created = rig.create()
-    delete_instance(rig.context, created.uuid, None)
+    delete_instance(rig.context, created.uuid, None, by=FLEET)
 
     assert rig.carry_out(created.operation_id) is WorkResult.CANCELLED
     assert rig.homes(created.uuid) == []
@@ -313,7 +314,7 @@ def test_cancelled_create_ends_in_error_and_is_deleted_like_any_other(rig: Rig) 
 
     assert rig.instance(created.uuid).state is InstanceState.ERROR
     assert rig.carry_out(created.operation_id) is WorkResult.NOT_TAKEN
-    assert rig.carry_out(delete_instance(rig.context, created.uuid, None).operation_id) is WorkResult.DONE
+    assert rig.carry_out(delete_instance(rig.context, created.uuid, None, by=FLEET).operation_id) is WorkResult.DONE
     assert_gone(rig, created.uuid)
 
 
@@ -337,10 +338,10 @@ def test_worker_serves_its_nodes_and_no_others(rig: Rig, how: str) -> None:
 def test_worker_for_all_simulated_nodes_serves_new_node(rig: Rig) -> None:
     worker = rig.start_worker()
     wait_until(lambda: "daemon.started" in rig.logs(), seconds=WAIT_SECONDS_MAX, what="the worker has started")
-    node_registry.register(rig.db, NodeIn(name="later", declared={"backend": "simulated"}))
+    node_registry.register(rig.db, NodeIn(name="later", declared={"backend": "simulated"}), by=FLEET)
     rig.publish("later")
     for name in ("n1", "n2"):
-        samples.set_scheduling(rig.db, name, Scheduling.CORDONED)
+        samples.set_scheduling(rig.db, name, Scheduling.CORDONED, by=FLEET)
     created = rig.create()
 
     assert created.node == "later"

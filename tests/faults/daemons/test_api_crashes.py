@@ -14,6 +14,7 @@ from fleet.config import load_settings
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.records import instances, operations
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.request import InstanceRequest
 from fleet.queue.jobs import queue_key
@@ -167,7 +168,9 @@ def create_in_a_process_that_dies(rig: Rig, request: InstanceRequest, number: in
     if pid == 0:
         try:
             context = bootstrap.build(load_settings(rig.folder / "config", rig.environment), faults, pool_size=2)
-            create_instance(context, "system", request, RetryKey(namespace="system", key=f"k{number}", digest="d"))
+            create_instance(
+                context, "system", request, RetryKey(namespace="system", key=f"k{number}", digest="d"), by=FLEET
+            )
         finally:
             os._exit(1)
     _, status = os.waitpid(pid, 0)
@@ -175,7 +178,7 @@ def create_in_a_process_that_dies(rig: Rig, request: InstanceRequest, number: in
 
 
 def test_refused_and_killed_creates_leak_no_namespace_quota(rig: Rig) -> None:
-    cluster_config.store(rig.db, "CLAIM_ENFORCEMENT", "hard")
+    cluster_config.store(rig.db, "CLAIM_ENFORCEMENT", "hard", by=FLEET)
     rig.context.configuration.forget()
     fleet_setup.claim(rig.db, limit=(3, 10_000, 1_000), namespace="system")
     small = InstanceRequest.model_validate({"cpus": 1, "memory_mb": 64, "disk_gb": 1})
@@ -185,7 +188,7 @@ def test_refused_and_killed_creates_leak_no_namespace_quota(rig: Rig) -> None:
     for number in range(KILLS):
         # However long the rounds take, the nodes' figures are fresh.
         rig.publish()
-        refused = create_instance(rig.context, "system", too_big)
+        refused = create_instance(rig.context, "system", too_big, by=FLEET)
         assert isinstance(refused, Refusal)
         assert refused.code == "claim_exceeded"
         marker = rig.markers / "api_after_node_guard_before_commit"
@@ -194,7 +197,7 @@ def test_refused_and_killed_creates_leak_no_namespace_quota(rig: Rig) -> None:
     wait_until_no_transaction_is_open(rig)
 
     assert traces(rig) == before
-    made = [create_instance(rig.context, "system", small) for _ in range(4)]
+    made = [create_instance(rig.context, "system", small, by=FLEET) for _ in range(4)]
     assert [isinstance(item, Created) for item in made] == [True, True, True, False]
     assert rig.differences() == []
 

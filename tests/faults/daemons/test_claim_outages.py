@@ -19,6 +19,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from tests.provision import MARIADB, required
 from tests.servers import MariaDBServer
 from tests.support.databases.commit_proxy import Cut, Wire
@@ -240,11 +241,11 @@ def test_database_killed_mid_action_rolls_it_back(breakable: tuple[Rig, Api], se
 
 
 def test_next_reconciler_finishes_interrupted_cascade(rig: Rig) -> None:
-    cluster_config.store(rig.db, "CLEANER_DELAY_SECONDS", "0")
+    cluster_config.store(rig.db, "CLEANER_DELAY_SECONDS", "0", by=FLEET)
     names = claim_setup.new_namespaces(rig.db, 5)
     uuids = sorted(claim_setup.granted(rig.db, name, 2, 64).uuid for name in names)
     for name in names:
-        assert namespaces.delete(rig.db, name)
+        assert namespaces.delete(rig.db, name, by=FLEET)
     stays = claim_setup.granted(rig.db, "stays", 3, 64).uuid
     with open_transaction(rig.db) as conn:
         # Lock all remaining claims, because the reconciler skips a locked one after a timeout.

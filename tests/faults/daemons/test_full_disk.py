@@ -11,6 +11,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.driver_errors import DISK_FULL
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.records import events
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import DatabaseUnavailable
 from tests.servers import MariaDBServer
 from tests.support.databases.galera import GaleraCluster
@@ -74,7 +75,7 @@ def test_api_names_the_cause_and_the_daemons_outlast_it(tmp_path, redis_url):
 
 def fill_events(db):
     for _ in range(20 * WRITES_MAX):
-        db.unit(lambda conn: events.record(conn, "cluster", "reconciler", "filler", {"text": "x" * 200}))
+        db.unit(lambda conn: events.record(conn, "cluster", "reconciler", "filler", {"text": "x" * 200}, by=FLEET))
 
 
 def test_commit_that_waits_for_the_binary_log_gets_the_cause_and_later_ones_do_not_wait(monkeypatch):

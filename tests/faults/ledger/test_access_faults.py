@@ -11,6 +11,7 @@ import pytest
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_tokens
 from fleet.ledger.records.access import namespace_keys, namespaces
+from fleet.model.access.actor import FLEET
 from tests.support.databases.error_injection import Injector, lost
 from tests.support.ledger import fleet_setup
 
@@ -57,8 +58,8 @@ ACTS = {
 
 def prepare(db: Database, name: str) -> str:
     """A namespace with a key, and a node with a token, both of this name; their events are deleted."""
-    namespaces.create(db, name)
-    namespace_keys.create_key(db, name, KEY, namespace_keys.KeySecret("first"))
+    namespaces.create(db, name, by=FLEET)
+    namespace_keys.create_key(db, name, KEY, namespace_keys.KeySecret("first"), by=FLEET)
     fleet_setup.node(db, name, cpus=1)
     node_tokens.store(db, name, "first", by="")
     fleet_setup.execute(db, "DELETE FROM events")

@@ -21,6 +21,7 @@ from fleet.ledger.claims.claim_grants import Granted
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import leases
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import ClaimDeleteFailed, DatabaseUnavailable
 from tests.servers import MariaDBServer, wait_until
 from tests.support.databases.commit_proxy import Cut, Wire
@@ -73,7 +74,7 @@ def change(db: Database, node_id: int) -> Act:
     claim = claim_setup.granted(db, name, 4, 100).uuid
     return Act(
         claim,
-        lambda db: claim_grants.change(db, claim, {"cpus": 6, "memory_mb": 50}),
+        lambda db: claim_grants.change(db, claim, {"cpus": 6, "memory_mb": 50}, by=FLEET),
         lambda: [fleet_setup.claim_row(db, claim)[name] for name in ("limit_cpus", "limit_memory_mb")] == [6, 50],
         lambda answer: isinstance(answer, Granted) and answer.limits.cpus == 6,
     )
@@ -106,7 +107,7 @@ def fold(db: Database, node_id: int) -> Act:
 def clean(db: Database, node_id: int) -> Act:
     [name] = claim_setup.new_namespaces(db, 1)
     claim = claim_setup.granted(db, name, 4, 100).uuid
-    assert namespaces.delete(db, name)
+    assert namespaces.delete(db, name, by=FLEET)
     lease = leases.acquire(db, "reconciler", "test", 600) or leases.LeaderLease("reconciler", "test", 1)
     return Act(
         claim,

@@ -13,6 +13,7 @@ from fleet.agent.engine.dispatch import carry_out
 from fleet.hypervisor.contract import Hypervisor
 from fleet.ledger.records import operations
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from fleet.model.lifecycle import InstanceState, OperationState
 from fleet.queue.jobs import WakeUp
 from fleet.services.operations.deletion.delete import delete_instance
@@ -35,7 +36,7 @@ def sent(rig: Rig) -> list[WakeUp]:
 
 
 def migrate(rig: Rig, uuid: str) -> None:
-    assert isinstance(migrate_instance(rig.context, rig.instance(uuid)), Migrating)
+    assert isinstance(migrate_instance(rig.context, rig.instance(uuid), by=FLEET), Migrating)
 
 
 @pytest.mark.parametrize("seed", [1, 2])
@@ -68,7 +69,7 @@ def test_duplicate_late_and_reordered_messages_run_each_step_once(rig: Rig, sent
             assert (rig.instance(one.uuid).node == one.node) is is_back
     created.append(rig.create("deleted-at-once"))
     for one in created:
-        delete_instance(rig.context, one.uuid, None)
+        delete_instance(rig.context, one.uuid, None, by=FLEET)
     deliver()
 
     for one in created:
@@ -101,7 +102,7 @@ def counters(rig: Rig) -> list[dict[str, Any]]:
 @pytest.mark.timeout(900)
 def test_counters_do_not_leak_over_many_cycles(rig: Rig, sent: list[WakeUp]) -> None:
     # One sample serves all cycles: another one would compute the pending amounts anew and hide a leak.
-    cluster_config.store(rig.db, "NODE_METRICS_MAX_AGE_SECONDS", "900")
+    cluster_config.store(rig.db, "NODE_METRICS_MAX_AGE_SECONDS", "900", by=FLEET)
     # A release stops at zero, so without these instances a double release would not show.
     for node in ("n1", "n2"):
         rig.carry_out(rig.create(node, placement={"node": node}).operation_id)
@@ -128,7 +129,7 @@ def test_counters_do_not_leak_over_many_cycles(rig: Rig, sent: list[WakeUp]) -> 
             assert rig.instance(moved.uuid).node != moved.node
             assert rig.instance(failed.uuid).state is InstanceState.ERROR
             for one in (moved, failed):
-                delete_instance(rig.context, one.uuid, None)
+                delete_instance(rig.context, one.uuid, None, by=FLEET)
             work()
 
     assert counters(rig) == initial

@@ -11,6 +11,7 @@ import pytest
 
 from fleet.ledger.records import images, operations
 from fleet.ledger.records.snapshots import disk_snapshots
+from fleet.model.access.actor import FLEET
 from fleet.model.base.units import MIB
 from fleet.model.disks import ROOT
 from fleet.model.errors import Conflict
@@ -79,7 +80,7 @@ class Site:
         self.hosts = hosts
         image = {}
         if has_base:
-            images.add(rig.db, replace(put_disk_image(rig.driver("n1")), arch="amd64"))
+            images.add(rig.db, replace(put_disk_image(rig.driver("n1")), arch="amd64"), by=FLEET)
             put_disk_image(rig.driver("n2"))
             image = {"image": "d"}
         self.uuid = running(rig, "n1", memory_mb=32, pool="vms", **image)
@@ -133,7 +134,7 @@ class Site:
         return error
 
     def snapshot(self):
-        requested = take_snapshot(self.rig.context, self.uuid, None, None)
+        requested = take_snapshot(self.rig.context, self.uuid, None, None, by=FLEET)
         error = self.outcome(requested.operation_id)
         if error is None:
             assert disk_snapshots.get(self.rig.db, requested.uuid).state == "ready"
@@ -142,13 +143,13 @@ class Site:
         return error
 
     def restore(self):
-        error = self.outcome(restore_instance(self.rig.context, self.uuid, None, "earlier").operation_id)
+        error = self.outcome(restore_instance(self.rig.context, self.uuid, None, "earlier", by=FLEET).operation_id)
         if error is None:
             assert self.start() is None
         return error
 
     def move(self):
-        error = self.outcome(move_disk(self.rig.context, self.uuid, None, ROOT, "default").operation_id)
+        error = self.outcome(move_disk(self.rig.context, self.uuid, None, ROOT, "default", by=FLEET).operation_id)
         instance = self.rig.instance(self.uuid)
         assert instance.pool == ("default" if error is None else "vms")
         if error is None:
@@ -178,7 +179,7 @@ class Site:
         return error
 
     def delete(self):
-        error = self.outcome(delete_instance(self.rig.context, self.uuid, None).operation_id)
+        error = self.outcome(delete_instance(self.rig.context, self.uuid, None, by=FLEET).operation_id)
         if error is None:
             assert self.rig.instance(self.uuid).state == "deleted"
         return error

@@ -12,6 +12,7 @@ import pytest
 from fleet.agent.node.guests import GuestWatcher
 from fleet.agent.node.questions import answer_question
 from fleet.hypervisor.libvirt.xml.elements import NAMESPACE
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import OperationKind
 from fleet.services.audit import domain_audit, ledger_rebuild
@@ -77,17 +78,17 @@ def test_adopted_guest_runs_on_and_can_be_stopped_started_and_deleted(
     libvirt.defineXML(GUEST.format(name="other", folder=tmp_path))
     domain = libvirt.createXML(GUEST.format(name="mail", folder=tmp_path))
     with pytest.raises(Conflict, match="transient"):
-        adopt(rig.context, "n1", "mail")
+        adopt(rig.context, "n1", "mail", by=FLEET)
     libvirt.defineXML(domain.XMLDesc()).setAutostart(1)
 
-    made = adopt(rig.context, "n1", "mail")
+    made = adopt(rig.context, "n1", "mail", by=FLEET)
 
     assert (made.state, made.cpus, made.memory_mb, made.disk_gb) == ("running", 1, 16, 2)
     assert (libvirt.lookupByName("mail").ID(), domain.autostart()) == (domain.ID(), 0)
     for kind, runs in ((OperationKind.STOP, False), (OperationKind.START, True)):
-        rig.carry_out(change_power(rig.context, made.uuid, None, kind, force=not runs).operation_id or "")
+        rig.carry_out(change_power(rig.context, made.uuid, None, kind, force=not runs, by=FLEET).operation_id or "")
         assert domain.isActive() == runs
-    rig.carry_out(delete_instance(rig.context, made.uuid, None, delete_disks=delete_disks).operation_id)
+    rig.carry_out(delete_instance(rig.context, made.uuid, None, delete_disks=delete_disks, by=FLEET).operation_id)
     assert [one.name() for one in libvirt.listAllDomains()] == ["other"]
     assert [(tmp_path / name).exists() for name in ("mail.raw", "common.raw", "mail.iso")] == [
         not delete_disks,
@@ -102,7 +103,9 @@ def watch(rig: Rig) -> None:
 
 
 def power(rig: Rig, uuid: str, kind: OperationKind) -> str:
-    rig.carry_out(change_power(rig.context, uuid, None, kind, force=kind is OperationKind.STOP).operation_id or "")
+    rig.carry_out(
+        change_power(rig.context, uuid, None, kind, force=kind is OperationKind.STOP, by=FLEET).operation_id or ""
+    )
     return rig.instance(uuid).state
 
 
@@ -110,7 +113,7 @@ def test_guest_that_was_saved_before_its_adoption_stays_fleets(rig: Rig, libvirt
     domain = libvirt.defineXML(GUEST.format(name="mail", folder=tmp_path))
     domain.create()
     domain.managedSave()
-    made = adopt(rig.context, "n1", "mail")
+    made = adopt(rig.context, "n1", "mail", by=FLEET)
     watch(rig)
 
     assert power(rig, made.uuid, OperationKind.START) == "running"
@@ -127,7 +130,7 @@ def test_adopted_guest_is_marked_again_if_its_old_definition_returns(
 ) -> None:
     """A revert to a snapshot does the same."""
     before = libvirt.defineXML(GUEST.format(name="mail", folder=tmp_path)).XMLDesc()
-    made = adopt(rig.context, "n1", "mail", name="post")
+    made = adopt(rig.context, "n1", "mail", name="post", by=FLEET)
     rig.drivers = {"n1": open_driver(libvirt_host.uri, tmp_path)}.__getitem__  # without the cached definition
     libvirt.defineXML(before)
 
@@ -157,7 +160,7 @@ def test_update_of_a_sleeping_guest_is_written_again_after_its_restore(rig: Rig,
 
 def test_empty_ledger_is_rebuilt_from_domains(rig: Rig, empty: Rig, libvirt: Any, tmp_path: Path) -> None:
     libvirt.defineXML(GUEST.format(name="mail", folder=tmp_path))
-    mail = adopt(rig.context, "n1", "mail", name="post")
+    mail = adopt(rig.context, "n1", "mail", name="post", by=FLEET)
     web = rig.create("web", memory_mb=16, tags={"role": '<web> & "ü"'}, user_data="#!/bin/sh\n# secret")
     rig.carry_out(web.operation_id)
     update(rig.context, mail.uuid, name="mail-2", tags={"role": "mail"}, protected=True)

@@ -15,6 +15,7 @@ from fleet.hypervisor.libvirt.boot.firmware import read_variables
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.hypervisor.libvirt.guest import arrival
 from fleet.ledger.records import images
+from fleet.model.access.actor import FLEET
 from fleet.model.base.units import GIB, MIB
 from fleet.model.disks import ROOT, Disk
 from fleet.model.domains.domain_spec import DomainSpec
@@ -468,7 +469,7 @@ def test_uefi_variables_follow_migrations_a_fork_and_an_evacuation(rig, ceph, ce
     pool = PoolSample(storage="ceph", total_gb=100, foreign_gb=0, identity="fsid/1/id", client_addresses=["127.0.0.1"])
     metrics = {"storage_pools": {"vms": asdict(pool)}}
     rig.publish(**metrics)
-    images.add(rig.db, replace(put_disk_image(rig.driver("n1")), arch="amd64", firmware=Firmware.UEFI))
+    images.add(rig.db, replace(put_disk_image(rig.driver("n1")), arch="amd64", firmware=Firmware.UEFI), by=FLEET)
     uuid = running(rig, "n1", image="d", memory_mb=96, pool="vms")
     shutil.rmtree(rig.driver("n1").images.folder)
     write_as_guest(rig.driver("n1"), uuid, WRITE)
@@ -490,7 +491,7 @@ def test_uefi_variables_follow_migrations_a_fork_and_an_evacuation(rig, ceph, ce
     finish(twin.operation_id)
     assert b"before the migration" in volumes_of(rig.driver("n2"), twin.uuid).saved_variables()
     assert root_of(ceph, rig.driver("n2"), twin.uuid) == WRITTEN
-    finish(delete_instance(rig.context, twin.uuid, None).operation_id)
+    finish(delete_instance(rig.context, twin.uuid, None, by=FLEET).operation_id)
 
     mark_variables(folder_on("n1"), b"before the outage")
     watch(rig, uuid)
@@ -505,6 +506,6 @@ def test_uefi_variables_follow_migrations_a_fork_and_an_evacuation(rig, ceph, ce
     assert (rig.states("n1"), rig.states("n2")) == ({}, {"i": "running"})
     assert b"before the outage" in read_variables(folder_on("n2"))
     assert root_of(ceph, rig.driver("n2"), uuid) == WRITTEN
-    finish(delete_instance(rig.context, uuid, None).operation_id)
+    finish(delete_instance(rig.context, uuid, None, by=FLEET).operation_id)
     assert names_in(ceph, access) == []
     assert not list(rig.folder.rglob(f"{uuid}*"))

@@ -11,6 +11,7 @@ import pytest
 
 from fleet.hypervisor.contract import MigrationSpec
 from fleet.ledger.records import operations
+from fleet.model.access.actor import FLEET
 from fleet.model.disks import DEFAULT_POOL, Disk
 from fleet.model.domains.domain import DomainState
 from fleet.model.domains.driver_errors import HypervisorError
@@ -62,7 +63,7 @@ def test_shared_disk_survives_round_trip_until_delete(rig: Rig, uris: dict[str, 
         assert_stays(rig, uuid, node)
         assert disks(rig) == before
 
-    assert carry_on(rig, delete_instance(rig.context, uuid, None).operation_id) is WorkResult.DONE
+    assert carry_on(rig, delete_instance(rig.context, uuid, None, by=FLEET).operation_id) is WorkResult.DONE
     assert list((rig.folder / "guests").iterdir()) == []
 
 

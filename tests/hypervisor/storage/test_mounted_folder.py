@@ -10,6 +10,7 @@ import pytest
 
 from fleet.config.shell_file import write_shell_file
 from fleet.ledger.records import events
+from fleet.model.access.actor import FLEET
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import InstanceRequest
 from fleet.model.storage.storage_pools import PoolSample, pools_in
@@ -84,18 +85,18 @@ def test_node_stays_active_takes_no_guest_loses_no_disk_and_recovers(rig: Rig, h
         limit_gb = node().row.limits.disk_gb
         rig.context.views.refresh()
         request = {"name": "new", "cpus": 1, "memory_mb": 64, "disk_gb": 1, "placement": {"node": "n1"}}
-        refusal = create_instance(rig.context, "system", InstanceRequest.model_validate(request))
+        refusal = create_instance(rig.context, "system", InstanceRequest.model_validate(request), by=FLEET)
         assert isinstance(refusal, Refusal)
         assert f"storage_offline ({problem})" in refusal.detail
 
         for name in DAEMONS:  # the host starts them again
             os.kill(host.pids()[name], signal.SIGKILL)
-        change_power(rig.context, guest.uuid, None, OperationKind.STOP, force=True)
+        change_power(rig.context, guest.uuid, None, OperationKind.STOP, force=True, by=FLEET)
         eventually(lambda: rig.instance(guest.uuid).state == "stopped", "the forced stop")
         eventually(lambda: node().metrics.get("domains_shut_off") == 1, "a sample of the new daemon")
         assert domain_audit.audit(rig.context).differences == []
 
-        delete = delete_instance(rig.context, guest.uuid, None).operation_id
+        delete = delete_instance(rig.context, guest.uuid, None, by=FLEET).operation_id
         eventually(lambda: rig.operation(delete).lease_number > 1, "the delete is tried again")
         assert rig.operation(delete).error == "waits for its node's storage: storage nfs is offline"
         assert (rig.instances_folder / guest.uuid / "disk.raw").exists()
@@ -128,9 +129,9 @@ def test_hanging_pool_stalls_only_its_own_guests(rig: Rig, host: LibvirtHost) ->
         for name in DAEMONS:  # the host starts them again
             os.kill(host.pids()[name], signal.SIGKILL)
         eventually(lambda: "does not answer" in pool().offline, "the sample names the pool")
-        change_power(rig.context, guest.uuid, None, OperationKind.STOP, force=True)
+        change_power(rig.context, guest.uuid, None, OperationKind.STOP, force=True, by=FLEET)
         eventually(lambda: rig.instance(guest.uuid).state == "stopped", "the forced stop")
-        delete = delete_instance(rig.context, guest.uuid, None).operation_id
+        delete = delete_instance(rig.context, guest.uuid, None, by=FLEET).operation_id
         plain = rig.create("web", memory_mb=64)
         eventually(lambda: rig.instance(plain.uuid).state == "running", "a plain guest runs")
         why = "waits for its node's storage: pool bulk is offline"

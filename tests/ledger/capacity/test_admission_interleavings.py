@@ -15,6 +15,7 @@ from fleet.ledger.capacity import charges, release
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry, node_rows, samples
 from fleet.ledger.plan import Plan
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import Admitted, Busy, Refused
 from fleet.model.capacity.resources import Amounts
 from fleet.model.errors import NodeNotFound
@@ -46,7 +47,7 @@ def publishing(name: str, **figures: Any) -> Callable[[Connection], None]:
 def test_no_admission_commits_after_acknowledged_cordon(maria: Database, mariadb_ledger_url: str) -> None:
     node_id = fleet_setup.node(maria, "n", cpus=8)
     with open_transaction(maria) as conn:
-        samples.write_scheduling(conn, "n", "cordoned")
+        samples.write_scheduling(conn, "n", "cordoned", by=FLEET)
         assert fleet_setup.admit(maria, ask(node_id)) == Busy(node_id)
 
     refused = fleet_setup.admit(maria, ask(node_id))
@@ -59,7 +60,7 @@ def test_cordon_waits_for_admission_that_came_first(maria: Database, mariadb_led
     wanted = ask(node_id)
     with open_transaction(maria) as conn:
         conn.exec_driver_sql(f"UPDATE scheduler_node_capacity SET used_cpus = used_cpus WHERE node_id = {node_id}")
-        other = Other(mariadb_ledger_url, lambda db: samples.set_scheduling(db, "n", "cordoned"))
+        other = Other(mariadb_ledger_url, lambda db: samples.set_scheduling(db, "n", "cordoned", by=FLEET))
         other.stands(maria)
         assert fleet_setup.row(maria, node_id)["scheduling"] == "enabled"
     other.result()
@@ -71,7 +72,7 @@ def test_cordon_waits_for_admission_that_came_first(maria: Database, mariadb_led
 def test_publish_that_waited_for_cordon_keeps_it(maria: Database, mariadb_ledger_url: str) -> None:
     node_id = fleet_setup.node(maria, "n", cpus=8)
     with open_transaction(maria) as conn:
-        samples.write_scheduling(conn, "n", "cordoned")
+        samples.write_scheduling(conn, "n", "cordoned", by=FLEET)
         other = Other(mariadb_ledger_url, lambda db: fleet_setup.publish(db, "n", cpus=8))
         other.stands(maria)
     other.result()
@@ -83,7 +84,7 @@ def test_cordon_during_first_publish_reaches_new_row(maria: Database, mariadb_le
     node_id = fleet_setup.register(maria, "n")
     with open_transaction(maria) as conn:
         publishing("n")(conn)
-        other = Other(mariadb_ledger_url, lambda db: samples.set_scheduling(db, "n", "cordoned"))
+        other = Other(mariadb_ledger_url, lambda db: samples.set_scheduling(db, "n", "cordoned", by=FLEET))
         other.stands(maria)
     other.result()
 
@@ -94,7 +95,7 @@ def test_cordon_during_first_publish_reaches_new_row(maria: Database, mariadb_le
 def test_first_publish_during_cordon_writes_it_into_new_row(maria: Database, mariadb_ledger_url: str) -> None:
     node_id = fleet_setup.register(maria, "n")
     with open_transaction(maria) as conn:
-        samples.write_scheduling(conn, "n", "cordoned")
+        samples.write_scheduling(conn, "n", "cordoned", by=FLEET)
         other = Other(mariadb_ledger_url, lambda db: db.unit(publishing("n")))
         other.stands(maria)
     other.result()
@@ -141,7 +142,7 @@ def test_removal_during_first_publish_deletes_new_row(maria: Database, mariadb_l
     node_id = fleet_setup.register(maria, "n")
     with open_transaction(maria) as conn:
         publishing("n")(conn)
-        other = Other(mariadb_ledger_url, lambda db: samples.remove_node(db, "n"))
+        other = Other(mariadb_ledger_url, lambda db: samples.remove_node(db, "n", by=FLEET))
         other.stands(maria)
     other.result()
 
@@ -267,7 +268,7 @@ def test_growth_never_waits_for_its_node(maria: Database) -> None:
     node_id = fleet_setup.node(maria, "n", cpus=8)
     instance = fleet_setup.admitted(maria, ask(node_id))
     with open_transaction(maria) as conn:
-        samples.write_scheduling(conn, "n", "cordoned")
+        samples.write_scheduling(conn, "n", "cordoned", by=FLEET)
         assert fleet_setup.grow(maria, ask(node_id, cpus=2, instance_uuid=instance)) == Busy(node_id)
 
 

@@ -17,6 +17,7 @@ from fleet.ledger.records import events, instances
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.instance_queries import sleepy
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import Admitted, AlreadyPlaced, Stage
 from fleet.model.capacity.resources import Amounts
 from fleet.model.hardware.hardware import Assignment, CellOffer, DeviceGroup, HardwareOffer, PagePool, PciDevice
@@ -89,7 +90,7 @@ def choose_anew(db, wanted):
 )
 def test_each_page_counts_once(db, body, used, lost):
     node_id = node(db)
-    node_registry.update(db, "n1", {"custom_resources": {"licence": 1}})
+    node_registry.update(db, "n1", {"custom_resources": {"licence": 1}}, by=FLEET)
 
     uuid = admitted(db, ask(node_id, body))
 
@@ -152,14 +153,14 @@ def test_full_claim_refuses_more_but_allows_a_change_of_kind(db):
     for dedicated in (False, True):
         refusal = admit(db, ask(node_id, {"cpus": 1, "memory_mb": 1, "dedicated": dedicated}))
         assert (refusal.failing_stage, refusal.figures[0].shortfall) == (Stage.CLAIM, 1)
-    assert claim_grants.change(db, claim, {"cpus": 2}).code == "claim_below_usage"
+    assert claim_grants.change(db, claim, {"cpus": 2}, by=FLEET).code == "claim_below_usage"
     assert isinstance(fleet_setup.grow(db, ask(node_id, {"cpus": 3}, instance_uuid=uuid)), Admitted)
 
 
 @pytest.mark.parametrize(("quota", "most"), [("dedicated-cpus", 3), ("huge-pages-mb", 1999)])
 def test_quota_limits_cores_and_pages(db, quota, most):
     node_id = node(db)
-    claim_grants.change(db, claim_setup.granted(db, NAMESPACE, 10, 5000, 0).uuid, {}, resources={quota: most})
+    claim_grants.change(db, claim_setup.granted(db, NAMESPACE, 10, 5000, 0).uuid, {}, resources={quota: most}, by=FLEET)
     body = {"dedicated": True, "huge_pages_mb": 2}
     admitted(db, ask(node_id, body))
 
@@ -170,7 +171,7 @@ def test_quota_limits_cores_and_pages(db, quota, most):
 @pytest.mark.parametrize("seed", range(sized(2, soak=100)))
 def test_limits_and_claim_follow_random_resizes_and_moves(db, seed):
     rng = random.Random(seed)
-    cluster_config.store(db, "RAM_OVERCOMMIT_RATIO", "1.337")
+    cluster_config.store(db, "RAM_OVERCOMMIT_RATIO", "1.337", by=FLEET)
     names = {node(db, name): name for name in ("n1", "n2")}
     claim = claim_setup.granted(db, NAMESPACE, 20, 8000, 0).uuid
     sizes = {}
@@ -285,13 +286,13 @@ def test_reconciler_counts_an_older_gpu_guest_even_beyond_the_bound(db, lease):
     assert limit(db, node_id) == EMPTY_LIMIT - 14_400
     assert admit(db, ask(node_id, {"gpus": 1, "memory_mb": 1})).failing_stage is Stage.RESOURCES
     assert verify(db).differences == ()
-    cluster_config.store(db, "RAM_OVERCOMMIT_RATIO", "2")
+    cluster_config.store(db, "RAM_OVERCOMMIT_RATIO", "2", by=FLEET)
     assert limit(db, node_id) == (10_000 - 2000 - 7200) * 2 + 7200 - 1000
 
 
 def test_devices_with_the_name_of_a_count_are_left_out_with_one_event(db):
     node(db, cells=())
-    node_registry.update(db, "n1", {"custom_resources": {"nic": 1}})
+    node_registry.update(db, "n1", {"custom_resources": {"nic": 1}}, by=FLEET)
 
     publish(db)
     publish(db)
@@ -330,7 +331,7 @@ def test_reserve_of_a_cell_refuses_new_guests_and_takes_nothing_from_others(db):
     wanted = ask(node_id, {"dedicated": True, "memory_mb": CELL_LIMIT})
     uuid = admitted(db, wanted)
 
-    cluster_config.store(db, "INSTANCE_OVERHEAD_MB", "100")
+    cluster_config.store(db, "INSTANCE_OVERHEAD_MB", "100", by=FLEET)
     publish(db, cells=(replace(CELL_0, cores=((10, 26),)), CELL_1))
 
     assert isinstance(choose_anew(db, wanted), Admitted)

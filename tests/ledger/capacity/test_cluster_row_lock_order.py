@@ -18,6 +18,7 @@ from fleet.ledger.checks.verify import verify
 from fleet.ledger.claims import claim_grants
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.control_plane import leases
+from fleet.model.access.actor import FLEET
 from tests.support.ledger import fleet_setup, move_setup
 from tests.support.ledger.claim_setup import granted, until_past
 from tests.support.ledger.fleet_setup import NAMESPACE, PLAIN, ask
@@ -88,20 +89,20 @@ def claim_made(db: Database) -> Callable[[], object]:
 def claim_grown(db: Database) -> Callable[[], object]:
     fleet_setup.node(db, cpus=40)
     made = granted(db, NAMESPACE, 2, 10)
-    return lambda: claim_grants.change(db, made.uuid, {"cpus": 5})
+    return lambda: claim_grants.change(db, made.uuid, {"cpus": 5}, by=FLEET)
 
 
 def claim_deleted(db: Database) -> Callable[[], object]:
     fleet_setup.node(db, cpus=40)
     made = granted(db, NAMESPACE, 2, 10)
-    return lambda: claim_grants.delete(db, made.uuid)
+    return lambda: claim_grants.delete(db, made.uuid, by=FLEET)
 
 
 def ended_claim_deleted(db: Database) -> Callable[[], object]:
     fleet_setup.node(db, cpus=40)
     made = granted(db, NAMESPACE, 2, 10, seconds=1)
     until_past(db, made)
-    return lambda: claim_grants.delete(db, made.uuid)
+    return lambda: claim_grants.delete(db, made.uuid, by=FLEET)
 
 
 def ended_claim_folded(db: Database) -> Callable[[], object]:

@@ -13,6 +13,7 @@ from fleet.ledger.records import instances
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.instances import InstanceChange
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import Admitted, Stage
 from fleet.model.disks import Disk
 from fleet.model.hardware.hardware import Assignment, CellOffer, DeviceGroup, HardwareOffer, PciDevice
@@ -151,7 +152,7 @@ def test_holdings_follow_a_pool_that_becomes_shared_and_local_again(db):
 def test_limit_follows_the_ratio_and_outlasts_a_missing_figure(db):
     node_id = node(db)
 
-    cluster_config.store(db, "DISK_OVERCOMMIT_RATIO", "1.5")
+    cluster_config.store(db, "DISK_OVERCOMMIT_RATIO", "1.5", by=FLEET)
     samples.recompute_limits(db, "disk_gb", cluster_config.load)
     publish(db, "n1", replace(LOCAL, foreign_gb=None))
 

@@ -14,6 +14,7 @@ from fleet.ledger.nodes import samples
 from fleet.ledger.plan import Postponed
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import Admitted, Stage
 from fleet.model.capacity.resources import DIMENSIONS, Amounts
 from fleet.model.request import InstanceRequest, Reason
@@ -126,7 +127,7 @@ def test_resize_and_fork_are_checked_for_their_increase(db):
         on(ctx, name, 1)
     fleet_setup.execute(db, "UPDATE instances SET request = JSON_REMOVE(request, '$.placement')")
 
-    copy = refused(fork(ctx, source, shape(3)))
+    copy = refused(fork(ctx, source, shape(3), by=FLEET))
     refusal = refused(resize(ctx, grows, Amounts(5, 64)))
 
     assert "failure reserve has no room: cpus (limit 20, used 18, requested 3)" in copy.detail
@@ -140,7 +141,7 @@ def test_resize_and_fork_are_checked_for_their_increase(db):
 def test_moves_redirects_and_shrinking_work_without_a_reserve(db):
     ctx, _ = three_nodes(db)
     migrates, evacuates, shrinks, *_ = (on(ctx, "a", cpus) for cpus in (1, 1, 2, 1, 1, 1, 1, 1))
-    samples.set_scheduling(db, "a", "cordoned")
+    samples.set_scheduling(db, "a", "cordoned", by=FLEET)
     draft = created(ctx)
     for name in "b" * 4 + "c" * 5:
         on(ctx, name, 1)
@@ -155,14 +156,16 @@ def test_moves_redirects_and_shrinking_work_without_a_reserve(db):
 def test_claims_are_promised_and_kept_outside_the_reserve(db):
     ctx, _ = three_nodes(db)
     namespaces.ensure(db, "ci")
-    assert claim_grants.grant(db, "ci", Amounts(21, 999), 600, uuid=str(uuid.uuid4())).code == "claim_capacity"
-    claim = claim_grants.grant(db, "ci", Amounts(16, 999), 600, uuid=str(uuid.uuid4()))
+    assert (
+        claim_grants.grant(db, "ci", Amounts(21, 999), 600, uuid=str(uuid.uuid4()), by=FLEET).code == "claim_capacity"
+    )
+    claim = claim_grants.grant(db, "ci", Amounts(16, 999), 600, uuid=str(uuid.uuid4()), by=FLEET)
 
     assert capacity(ctx, NAMESPACE, shape(1)).summary()["fits"] == 4
     assert refused(create(ctx, cpus=5)).detail == explain(ctx, NAMESPACE, shape(5)).charged_to["refuses"]["detail"]
     for _ in range(2):
         created(ctx, cpus=2)
-    assert claim_grants.change(db, claim.uuid, {"cpus": 17}).code == "claim_capacity"
+    assert claim_grants.change(db, claim.uuid, {"cpus": 17}, by=FLEET).code == "claim_capacity"
     for _ in range(8):
         created(ctx, namespace="ci", cpus=2)
     assert refused(create(ctx, namespace="ci")).stage == "failure_reserve"
@@ -197,7 +200,7 @@ def test_guard_and_stage_compute_the_same_headroom(db, first_storage):
 
 def test_nothing_is_computed_when_the_setting_is_off(db, monkeypatch):
     three_nodes(db)
-    cluster_config.store(db, "SURVIVE", None)
+    cluster_config.store(db, "SURVIVE", None, by=FLEET)
     monkeypatch.delattr(failure_reserve, "check")
     monkeypatch.delattr(stage, "headroom")
     monkeypatch.delattr(survival_proof, "proving")

@@ -15,6 +15,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.plan import Growth, Plan
 from fleet.ledger.records.control_plane import leases
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import Admitted, AlreadyPlaced, Refused, Stage
 from fleet.model.errors import Conflict, InvalidRequest
 from fleet.model.hardware.gpu_report import ReportedUnit
@@ -320,7 +321,7 @@ def test_lower_count_keeps_used_gpus_and_offers_none(db: Database) -> None:
     wanted = ask(node_id, 3)
     admitted(db, wanted)
 
-    node_registry.update(db, "n", {"gpu_count": 2})
+    node_registry.update(db, "n", {"gpu_count": 2}, by=FLEET)
 
     assert gpu_setup.pool(db, node_id) == (3, 2)
     assert isinstance(fleet_setup.admit(db, ask(node_id)), Refused)
@@ -366,12 +367,12 @@ def test_gpus_need_supporting_backend(db: Database, backend: str) -> None:
         republish(db, "m", gpus=[card("GPU-a")], strict_gpus=True)
     gpu_setup.node(db, "q", gpu_count=1)
     with pytest.raises(InvalidRequest, match=r"GPUs"):
-        node_registry.update(db, "q", {"backend": backend})
+        node_registry.update(db, "q", {"backend": backend}, by=FLEET)
 
 
 def test_removed_node_frees_its_gpus_for_other_nodes(db: Database) -> None:
     node_id = gpu_setup.node(db, "a", gpus=[card("GPU-a")], gpu_count=1)
-    samples.remove_node(db, "a")
+    samples.remove_node(db, "a", by=FLEET)
 
     assert gpu_setup.states(db, node_id) == {}
     there = gpu_setup.node(db, "b", gpus=[card("GPU-a")])

@@ -9,6 +9,7 @@ from fleet.ledger.checks.reconcile import reconcile
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_sums
 from fleet.ledger.records.control_plane import leases
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import Refused
 from fleet.model.capacity.stock import Stock
 from fleet.model.hardware.gpu_inventory import GpuRequest, uuids_of
@@ -31,7 +32,7 @@ def cards(groups: str, prefix: str = "") -> list[ReportedUnit]:
 
 def create(db: Database, **asked: Any) -> Created | Refusal:
     request = InstanceRequest.model_validate({"cpus": 1, "memory_mb": 64, "gpus": 1, **asked})
-    return create_instance(placement_setup.context(db), fleet_setup.NAMESPACE, request)
+    return create_instance(placement_setup.context(db), fleet_setup.NAMESPACE, request, by=FLEET)
 
 
 def test_guard_gives_a_group_to_one_instance_until_it_is_deleted(db: Database) -> None:

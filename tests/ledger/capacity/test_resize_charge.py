@@ -12,6 +12,7 @@ from fleet.ledger.checks import demand
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import samples
 from fleet.ledger.records.control_plane import leases
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import Admitted, Refused, Stage
 from fleet.model.capacity.resources import Amounts
 from fleet.model.config.cluster_config import ClusterConfig
@@ -91,7 +92,7 @@ def test_cordoned_node_allows_growth_and_draining_node_does_not(
 ) -> None:
     node_id = fleet_setup.node(db, "n", cpus=8)
     instance = placed(db, node_id)
-    samples.set_scheduling(db, "n", scheduling)
+    samples.set_scheduling(db, "n", scheduling, by=FLEET)
     outcome = grow(db, to(node_id, instance, cpus=2))
 
     assert isinstance(outcome, Admitted if ineligible is None else Refused)

@@ -16,6 +16,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry, samples, view_rows
 from fleet.ledger.plan import Plan, Postponed, RedirectCharge, ReserveCharge
 from fleet.ledger.records.control_plane.leases import LeaderLease
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import Admitted, Refused, Stage
 from fleet.model.hardware.gpu_inventory import GpuRequest
 from fleet.model.nodes.sample import SampleIn
@@ -159,7 +160,7 @@ def test_cluster_total_holds_storage_once_while_any_of_its_nodes_counts(db: Data
     assert total(db) == 1100
     fleet_setup.publish(db, "a", cpus=100, disk_gb=100, storage="nfs", healthy=False)
     assert total(db) == 1100
-    samples.remove_node(db, "b")
+    samples.remove_node(db, "b", by=FLEET)
     assert total(db) == 1030
     fleet_setup.applied(db, replace(fleet_setup.plan_of(ask(a, disk_gb=200)), guards=None))
     assert total(db) == 1230

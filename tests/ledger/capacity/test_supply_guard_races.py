@@ -10,6 +10,7 @@ from fleet.ledger.apply import apply
 from fleet.ledger.capacity import charges, claim_resource_guard, holdings
 from fleet.ledger.claims import claim_grants
 from fleet.ledger.db.database import Database
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity import supply
 from fleet.model.capacity.admission import Admitted
 from fleet.model.capacity.supply import Need, Supply
@@ -33,7 +34,7 @@ def oversold(db: Database, trials: int) -> Counter[str]:
     node_ids = [fleet_setup.node(db, cpus=100) for _ in range(2)]
     for node_id in node_ids:
         supply_setup.declare(db, node_id, *SUPPLIES)
-    claim_grants.change(db, fleet_setup.claim(db, limit=(100, 100, 100)), {}, resources={"seat": 1})
+    claim_grants.change(db, fleet_setup.claim(db, limit=(100, 100, 100)), {}, resources={"seat": 1}, by=FLEET)
     start = threading.Barrier(RACERS)
     failures = Counter[str]()
     admitted = Counter[str]()

@@ -13,6 +13,7 @@ from fleet.ledger.records.control_plane import leases, summaries
 from fleet.ledger.records.control_plane.summaries import Subject
 from fleet.ledger.records.requests import group_turns
 from fleet.ledger.records.task_state import tasks
+from fleet.model.access.actor import FLEET, RECOVERY
 from fleet.model.fencing.fencing import FenceAction, Fencing, FencingState, Power
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operations.operation import LEASE_SECONDS
@@ -48,13 +49,13 @@ def sample(db):
 
 
 def fence(db):
-    begun = Fencing(id=str(uuid4()), node="a", action=FenceAction.OFF, state=FencingState.RUNNING)
+    begun = Fencing(id=str(uuid4()), node="a", action=FenceAction.OFF, state=FencingState.RUNNING, by=RECOVERY)
     db.unit(lambda conn: fencings.insert(conn, begun))
     db.unit(lambda conn: fencings.finish(conn, replace(begun, state=FencingState.DONE, power=Power.OFF)))
 
 
 def evacuate(db):
-    db.unit(lambda conn: tasks.insert(conn, Task(kind=TaskKind.EVACUATE, node="a", id=str(uuid4())), 60))
+    db.unit(lambda conn: tasks.insert(conn, Task(kind=TaskKind.EVACUATE, node="a", id=str(uuid4()), by=FLEET), 60))
 
 
 def cluster_after_silence(db, seconds=600):

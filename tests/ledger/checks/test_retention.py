@@ -17,6 +17,7 @@ from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.history import decisions, usage
 from fleet.ledger.records.requests import idempotency
 from fleet.ledger.records.requests.idempotency import Keyed
+from fleet.model.access.actor import FLEET
 from fleet.model.config.cluster_config import ClusterConfig
 from fleet.services.operations.creation.create import Created
 from tests.support.databases import time_travel
@@ -83,7 +84,7 @@ def test_cause_of_a_power_off_stays_until_the_stop_is_acknowledged(db: Database)
     def kept_after(*messages: str) -> str | None:
         with time_travel.ago(db, LONG_AGO_SECONDS):
             for message in messages:
-                db.unit(lambda conn, message=message: events.record(conn, "instance", uuid, message, {}))
+                db.unit(lambda conn, message=message: events.record(conn, "instance", uuid, message, {}, by=FLEET))
         assert retention.sweep(db, lease, ClusterConfig())["events"] == 2
         return events.unrequested_stop(db, uuid)
 
@@ -109,7 +110,7 @@ def test_keys_and_events_are_deleted_in_batches(db: Database, monkeypatch: pytes
     def happens(key: str) -> None:
         keyed = Keyed(namespace="ns", key=key, digest="d", status=201)
         db.unit(lambda conn: idempotency.keep(conn, keyed, {}))
-        db.unit(lambda conn: events.record(conn, "instance", "i", "happened", {}))
+        db.unit(lambda conn: events.record(conn, "instance", "i", "happened", {}, by=FLEET))
 
     with time_travel.ago(db, LONG_AGO_SECONDS):
         for number in range(1, 5):
@@ -127,10 +128,10 @@ def test_retention_does_not_wait_for_rows_locked_by_admission(maria: Database, m
     config = ClusterConfig(decisions_retention_days=0)
     _decision(maria, "old")
     with time_travel.ago(maria, LONG_AGO_SECONDS):
-        maria.unit(lambda conn: events.record(conn, "instance", "i", "happened", {}))
+        maria.unit(lambda conn: events.record(conn, "instance", "i", "happened", {}, by=FLEET))
     lease = _lease(maria)
     with open_transaction(maria) as writing:
-        events.record(writing, "instance", "j", "happened", {})
+        events.record(writing, "instance", "j", "happened", {}, by=FLEET)
         idempotency.keep(writing, Keyed(namespace="ns", key="k", digest="d", status=201), {})
         gone = Other(mariadb_ledger_url, lambda db: retention.sweep(db, lease, config)).result()
 
@@ -150,7 +151,7 @@ def test_retention_does_not_wait_for_rows_locked_by_admission(maria: Database, m
 def _old_events(db: Database, doublings: int) -> int:
     """Write events older than any retention period; return their count."""
     with time_travel.ago(db, LONG_AGO_SECONDS):
-        db.unit(lambda conn: events.record(conn, "instance", "old", "happened long ago", {"figure": 1}))
+        db.unit(lambda conn: events.record(conn, "instance", "old", "happened long ago", {"figure": 1}, by=FLEET))
     double = """
         INSERT INTO events (object_type, object_id, at, level, message, payload)
         SELECT object_type, object_id, at, level, message, payload FROM events
@@ -234,7 +235,12 @@ def test_usage_events_expire_earlier_and_each_event_is_examined_once(
             for message in ("kept", "kept", "kept", usage.USAGE, usage.USAGE):
                 db.unit(
                     partial(
-                        events.record, object_type="instance", object_id="i", message=message, payload={"days": days}
+                        events.record,
+                        object_type="instance",
+                        object_id="i",
+                        message=message,
+                        payload={"days": days},
+                        by=FLEET,
                     )
                 )
     lease = _lease(db)

@@ -11,6 +11,7 @@ from fleet.ledger.claims import claim_grants
 from fleet.ledger.claims.claim_grants import ClaimRefused, Granted
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import namespaces
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import Admitted
 from fleet.model.capacity.resources import Amounts
 from tests.support.ledger import claim_setup, fleet_setup
@@ -87,9 +88,9 @@ def test_claim_below_namespace_usage_is_overdrawn_until_it_grows(db: Database) -
     granted(db, "other", 4, 0, 0)
 
     # The overage is already counted: growing into it needs no further capacity.
-    assert code(claim_grants.change(db, claim.uuid, {"cpus": 6})) == "granted"
+    assert code(claim_grants.change(db, claim.uuid, {"cpus": 6}, by=FLEET)) == "granted"
     assert fleet_setup.cluster(db)["overage_cpus"] == 0
-    assert code(claim_grants.change(db, claim.uuid, {"cpus": 7})) == "claim_capacity"
+    assert code(claim_grants.change(db, claim.uuid, {"cpus": 7}, by=FLEET)) == "claim_capacity"
     fleet_setup.assert_exact(db)
 
 
@@ -116,9 +117,9 @@ def test_refused_dimension_leaves_other_dimension_unchanged(db: Database, limits
     fleet_setup.admitted(db, ask(node_id, memory_mb=8))
     before = fleet_setup.claim_row(db, claim.uuid), fleet_setup.cluster(db)
 
-    assert code(claim_grants.change(db, claim.uuid, limits)) == refused
+    assert code(claim_grants.change(db, claim.uuid, limits, by=FLEET)) == refused
     assert (fleet_setup.claim_row(db, claim.uuid), fleet_setup.cluster(db)) == before
-    both = claim_grants.change(db, claim.uuid, {"cpus": 10, "memory_mb": 8})
+    both = claim_grants.change(db, claim.uuid, {"cpus": 10, "memory_mb": 8}, by=FLEET)
     assert isinstance(both, Granted)
     assert both.limits == Amounts(10, 8, 5)
     fleet_setup.assert_exact(db)
@@ -132,11 +133,11 @@ def test_claim_can_be_extended_and_shrunk_without_nodes(db: Database) -> None:
         db, "UPDATE cluster_capacity SET counted_nodes = 0, total_cpus = 0, total_memory_mb = 0, total_disk_gb = 0"
     )
 
-    later = claim_grants.change(db, claim.uuid, {}, 7200)
+    later = claim_grants.change(db, claim.uuid, {}, 7200, by=FLEET)
     assert isinstance(later, Granted)
     assert later.expires_at_us > claim.expires_at_us
-    assert code(claim_grants.change(db, claim.uuid, {"cpus": 3})) == "granted"
-    assert code(claim_grants.change(db, claim.uuid, {"cpus": 4})) == "no_schedulable_nodes"
+    assert code(claim_grants.change(db, claim.uuid, {"cpus": 3}, by=FLEET)) == "granted"
+    assert code(claim_grants.change(db, claim.uuid, {"cpus": 4}, by=FLEET)) == "no_schedulable_nodes"
     fleet_setup.assert_exact(db)
 
 
@@ -145,14 +146,14 @@ def test_overdrawn_dimension_does_not_block_change_of_another(db: Database) -> N
     claim = granted(db, NAMESPACE, 4, 20, 5)
     fleet_setup.admitted(db, ask(node_id, cpus=6))
 
-    assert code(claim_grants.change(db, claim.uuid, {"memory_mb": 10})) == "granted"
-    assert code(claim_grants.change(db, claim.uuid, {"cpus": 3})) == "claim_below_usage"
+    assert code(claim_grants.change(db, claim.uuid, {"memory_mb": 10}, by=FLEET)) == "granted"
+    assert code(claim_grants.change(db, claim.uuid, {"cpus": 3}, by=FLEET)) == "claim_below_usage"
     assert fleet_setup.cluster(db)["overage_cpus"] == 2
     fleet_setup.assert_exact(db)
 
 
 def test_unknown_claim_is_not_found(db: Database) -> None:
-    assert claim_grants.change(db, str(uuid.uuid4()), {"cpus": 1}) == ClaimRefused("not_found")
+    assert claim_grants.change(db, str(uuid.uuid4()), {"cpus": 1}, by=FLEET) == ClaimRefused("not_found")
 
 
 # --- races -------------------------------------------------------------------------------------------------------

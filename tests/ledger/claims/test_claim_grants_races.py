@@ -16,6 +16,7 @@ from fleet.ledger.claims.claim_grants import ClaimRefused, Granted
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.requests.idempotency import Keyed
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import Admitted
 from tests.support.databases.quick_schema import migrate_quickly
 from tests.support.ledger import claim_setup, fleet_setup
@@ -54,7 +55,7 @@ def race_for_the_last(db: Database, crew: Crew, rounds: int) -> None:
             assert (figure.dimension, figure.limit, figure.used, figure.requested) == ("cpus", 7, 7, LAST)
         assert claim_setup.claimed_cpus(db) == 13
         fleet_setup.assert_exact(db)
-        assert claim_grants.delete(db, won.uuid) is not None
+        assert claim_grants.delete(db, won.uuid, by=FLEET) is not None
 
 
 def room_for_one_more(db: Database) -> None:
@@ -74,7 +75,7 @@ def test_one_of_eight_racing_namespaces_gets_last_capacity(db: Database, db_url:
 
 
 def growing(db: Database, pause: Pause, claim: str, to: int) -> str:
-    return code(claim_grants.change(db, claim, {"cpus": to}))
+    return code(claim_grants.change(db, claim, {"cpus": to}, by=FLEET))
 
 
 def test_one_of_eight_racing_claims_grows_into_last_capacity(db: Database, db_url: str) -> None:
@@ -88,7 +89,7 @@ def test_one_of_eight_racing_claims_grows_into_last_capacity(db: Database, db_ur
             assert claim_setup.claimed_cpus(db) == EIGHT * 2 + LAST
             fleet_setup.assert_exact(db)
             grown = claims_[answers.index("granted")]
-            assert isinstance(claim_grants.change(db, grown, {"cpus": 2}), Granted)
+            assert isinstance(claim_grants.change(db, grown, {"cpus": 2}, by=FLEET), Granted)
 
         assert Counter(crew.run(claim_setup.naive_grow, [(claim, 2 + LAST) for claim in claims_])) == {"granted": EIGHT}
     assert claim_setup.claimed_cpus(db) > EIGHT * 2 + LAST
@@ -123,7 +124,7 @@ def test_last_capacity_goes_to_grant_or_unclaimed_create_never_both(db: Database
             fleet_setup.assert_exact(db)
             for name in names:
                 for claim in claim_setup.active_of(db, name):
-                    assert claim_grants.delete(db, claim) is not None
+                    assert claim_grants.delete(db, claim, by=FLEET) is not None
             for instance in fleet_setup.charged_to(db):
                 fleet_setup.delete(db, instance)
 
@@ -227,11 +228,11 @@ def folding(db: Database, pause: Pause, claim: str) -> str:
 
 
 def deleting(db: Database, pause: Pause, claim: str) -> str:
-    return f"deleted {claim_grants.delete(db, claim) is not None}"
+    return f"deleted {claim_grants.delete(db, claim, by=FLEET) is not None}"
 
 
 def changing(db: Database, pause: Pause, claim: str) -> str:
-    return code(claim_grants.change(db, claim, {"cpus": 1}))
+    return code(claim_grants.change(db, claim, {"cpus": 1}, by=FLEET))
 
 
 def releasing(db: Database, pause: Pause, instance: str) -> str:
@@ -340,7 +341,7 @@ def test_release_credits_expired_claim_until_fold_then_cluster(
 
     new = claim_setup.granted(db, "tenant", 10, 1000)
     assert (new.used.cpus, fleet_setup.unclaimed(db)[0]) == (3, 0)
-    assert claim_grants.delete(db, claim.uuid) is not None, (
+    assert claim_grants.delete(db, claim.uuid, by=FLEET) is not None, (
         "the old row is deleted and its charges stay with the new claim"
     )
     fleet_setup.assert_exact(db)

@@ -26,6 +26,7 @@ from fleet.ledger.claims import claim_grants
 from fleet.ledger.claims.claim_grants import Granted
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.control_plane import leases
+from fleet.model.access.actor import FLEET
 from fleet.model.base.timestamps import iso
 from fleet.model.capacity.admission import Admitted
 from tests.provision import MARIADB, required
@@ -177,7 +178,7 @@ def test_hour_claim_covers_59_minutes_but_not_60_in_any_zone(open_at: Open, star
             reader = open_at(moment, zone)
             assert paid_by(reader, node_id, "tenant") == claim.uuid
             assert claim_setup.code(claim_setup.grant(reader, "tenant", 1)) == "claim_exists"
-            assert isinstance(claim_grants.change(reader, claim.uuid, {"disk_gb": 0}), Granted)
+            assert isinstance(claim_grants.change(reader, claim.uuid, {"disk_gb": 0}, by=FLEET), Granted)
             assert swept(reader) == 0
             fleet_setup.assert_exact(reader)
 
@@ -188,7 +189,7 @@ def test_hour_claim_covers_59_minutes_but_not_60_in_any_zone(open_at: Open, star
     assert [swept(open_at(ends, zone)) for zone in ZONES] == [1, 0, 0, 0]
     for zone in ZONES:
         reader = open_at(ends + 1, zone)
-        assert claim_setup.code(claim_grants.change(reader, claim.uuid, {}, HOUR)) == "claim_not_active"
+        assert claim_setup.code(claim_grants.change(reader, claim.uuid, {}, HOUR, by=FLEET)) == "claim_not_active"
         assert fleet_setup.claim_row(reader, claim.uuid)["coverage_state"] == "expired"
         fleet_setup.assert_exact(reader)
     assert fleet_setup.unclaimed(first)[0] == 3 * len(ZONES)
@@ -204,12 +205,12 @@ def test_unswept_expired_claim_is_expired_on_first_access(open_at: Open, zone: s
     replaced = claim_setup.granted(first, "replaced", 10, 1000, seconds=HOUR)
     prolonged = claim_setup.granted(first, "prolonged", 10, 1000, seconds=HOUR)
     half_way = open_at(start + HOUR // 2, zone)
-    assert isinstance(claim_grants.change(half_way, prolonged.uuid, {}, HOUR), Granted)
+    assert isinstance(claim_grants.change(half_way, prolonged.uuid, {}, HOUR, by=FLEET), Granted)
 
     late = open_at(start + HOUR, zone)
-    assert claim_setup.code(claim_grants.change(late, changed.uuid, {"cpus": 1})) == "claim_not_active"
+    assert claim_setup.code(claim_grants.change(late, changed.uuid, {"cpus": 1}, by=FLEET)) == "claim_not_active"
     assert claim_setup.granted(late, "replaced", 10, 1000).uuid != replaced.uuid
-    assert isinstance(claim_grants.change(late, prolonged.uuid, {"cpus": 11}), Granted)
+    assert isinstance(claim_grants.change(late, prolonged.uuid, {"cpus": 11}, by=FLEET), Granted)
     assert fleet_setup.claim_row(late, prolonged.uuid)["expires_at"] == int((start + HOUR // 2 + HOUR) * 1_000_000)
     fleet_setup.assert_exact(late)
 

@@ -23,6 +23,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records import events
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import cluster_config, leases
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.resources import Amounts
 from fleet.model.errors import ClaimDeleteFailed, Conflict, DatabaseUnavailable, InvariantViolation
 from fleet.queue.jobs import WakeUps
@@ -44,7 +45,7 @@ FOLDED = "namespace claim expired, usage folded"
 
 def granted(db: Database, *limits: int, namespace: str = NAMESPACE, seconds: int = 3600) -> Granted:
     namespaces.ensure(db, namespace)
-    outcome = claim_grants.grant(db, namespace, Amounts(*limits), seconds, uuid=str(uuid.uuid4()))
+    outcome = claim_grants.grant(db, namespace, Amounts(*limits), seconds, uuid=str(uuid.uuid4()), by=FLEET)
     assert isinstance(outcome, Granted), outcome
     return outcome
 
@@ -86,8 +87,8 @@ def test_second_delete_changes_nothing(db: Database) -> None:
     claim = granted(db, 4, 100, 0)
     granted(db, 3, 0, 0, namespace="other")
 
-    assert isinstance(claim_grants.delete(db, claim.uuid), ClaimView)
-    assert claim_grants.delete(db, claim.uuid) is None
+    assert isinstance(claim_grants.delete(db, claim.uuid, by=FLEET), ClaimView)
+    assert claim_grants.delete(db, claim.uuid, by=FLEET) is None
     assert promised(db) == (3, 0, 0)
     fleet_setup.assert_exact(db)
 
@@ -100,10 +101,10 @@ def test_expired_claim_returns_capacity_once_swept_or_not(db: Database, swept: b
         fleet_setup.admitted(db, ask(node_id, cpus=3))
     assert promised(db) == (4, 0, 0)
     if swept:
-        assert claim_grants.change(db, claim.uuid, {"cpus": 5}) == ClaimRefused("claim_not_active")
+        assert claim_grants.change(db, claim.uuid, {"cpus": 5}, by=FLEET) == ClaimRefused("claim_not_active")
         assert promised(db) == (0, 0, 3)
 
-    gone = claim_grants.delete(db, claim.uuid)
+    gone = claim_grants.delete(db, claim.uuid, by=FLEET)
 
     assert isinstance(gone, ClaimView)
     assert (gone.coverage_state, gone.used.cpus, gone.limits.cpus) == ("expired", 0, 4)
@@ -146,7 +147,7 @@ def test_claim_deleted_during_change_is_not_found(maria: Database, mariadb_ledge
     claim = granted(maria, 4, 100, 0)
     with open_transaction(maria) as conn:
         claim_charges.delete(conn, claim.uuid, by="")
-        other = Other(mariadb_ledger_url, lambda db: claim_grants.change(db, claim.uuid, {"cpus": 5}))
+        other = Other(mariadb_ledger_url, lambda db: claim_grants.change(db, claim.uuid, {"cpus": 5}, by=FLEET))
         other.stands(maria)
     assert other.result() == ClaimRefused("not_found")
     assert promised(maria) == (0, 0, 0)
@@ -163,17 +164,17 @@ def test_grant_and_delete_fail_without_cluster_row(db: Database) -> None:
     fleet_setup.execute(db, "DELETE FROM cluster_capacity")
 
     namespaces.ensure(db, "other")
-    refused = claim_grants.grant(db, "other", Amounts(1, 1, 1), 60, uuid=str(uuid.uuid4()))
+    refused = claim_grants.grant(db, "other", Amounts(1, 1, 1), 60, uuid=str(uuid.uuid4()), by=FLEET)
     assert refused == ClaimRefused("no_cluster_capacity")
     with pytest.raises(ClaimDeleteFailed, match="still holds its capacity"):
-        claim_grants.delete(db, claim.uuid)
+        claim_grants.delete(db, claim.uuid, by=FLEET)
     assert claim_views.get(db, NAMESPACE, claim.uuid) == claim
 
     columns = ", ".join(kept)
     fleet_setup.execute(
         db, f"INSERT INTO cluster_capacity ({columns}) VALUES ({', '.join(':' + n for n in kept)})", **kept
     )
-    assert isinstance(claim_grants.delete(db, claim.uuid), ClaimView)
+    assert isinstance(claim_grants.delete(db, claim.uuid, by=FLEET), ClaimView)
     fleet_setup.assert_exact(db)
 
 
@@ -183,7 +184,7 @@ def test_database_outage_is_not_reported_as_missing_claim() -> None:
         lambda: claim_views.get(away, NAMESPACE, "c"),
         lambda: claim_views.listing(away, NAMESPACE, 10),
         lambda: claim_views.active(away, NAMESPACE),
-        lambda: claim_grants.delete(away, "c"),
+        lambda: claim_grants.delete(away, "c", by=FLEET),
         lambda: namespace_cleanup.clean(away, leases.LeaderLease("reconciler", "me", 1), 0),
     )
     for read in reads:
@@ -199,11 +200,13 @@ def test_lock_timeout_causes_conflict_or_failed_delete(maria: Database, mariadb_
     fresh = str(uuid.uuid4())
     with open_transaction(maria) as conn:
         conn.exec_driver_sql("SELECT id FROM cluster_capacity WHERE id = 1 FOR UPDATE")
-        asked = Other(mariadb_ledger_url, lambda db: claim_grants.grant(db, "other", Amounts(1, 1, 1), 60, uuid=fresh))
-        changed = Other(mariadb_ledger_url, lambda db: claim_grants.change(db, claim.uuid, {"cpus": 5}))
+        asked = Other(
+            mariadb_ledger_url, lambda db: claim_grants.grant(db, "other", Amounts(1, 1, 1), 60, uuid=fresh, by=FLEET)
+        )
+        changed = Other(mariadb_ledger_url, lambda db: claim_grants.change(db, claim.uuid, {"cpus": 5}, by=FLEET))
         assert (asked.result(), changed.result()) == (ClaimRefused("claim_conflict"),) * 2
         with pytest.raises(ClaimDeleteFailed, match="locked"):
-            claim_grants.delete(maria, claim.uuid)
+            claim_grants.delete(maria, claim.uuid, by=FLEET)
 
     assert claim_views.listing(maria, NAMESPACE, 10) == [claim]
     assert claim_views.listing(maria, "other", 10) == []
@@ -233,11 +236,11 @@ def test_fault_at_any_step_leaves_one_claim_or_none_and_ledger_exact(
         fleet_setup.admitted(maria, ask(node_id, cpus=2, namespace=namespace))
         fresh = str(uuid.uuid4())
         if verb == "grant":
-            return lambda: claim_grants.grant(maria, namespace, Amounts(1, 10, 0), 60, uuid=fresh)
+            return lambda: claim_grants.grant(maria, namespace, Amounts(1, 10, 0), 60, uuid=fresh, by=FLEET)
         claim = granted(maria, 1, 10, 0, namespace=namespace)
         if verb == "change":
-            return lambda: claim_grants.change(maria, claim.uuid, {"cpus": 3, "memory_mb": 5})
-        return lambda: claim_grants.delete(maria, claim.uuid)
+            return lambda: claim_grants.change(maria, claim.uuid, {"cpus": 3, "memory_mb": 5}, by=FLEET)
+        return lambda: claim_grants.delete(maria, claim.uuid, by=FLEET)
 
     # The first one opens the connections.
     work("first")()
@@ -265,11 +268,11 @@ def either(db: Database, pause: Pause, job: Job, *arguments: Any) -> str:
 
 
 def ending(db: Database, pause: Pause, claim: str) -> str:
-    return type(claim_grants.delete(db, claim)).__name__
+    return type(claim_grants.delete(db, claim, by=FLEET)).__name__
 
 
 def growing(db: Database, pause: Pause, claim: str) -> str:
-    outcome = claim_grants.change(db, claim, {"cpus": 9})
+    outcome = claim_grants.change(db, claim, {"cpus": 9}, by=FLEET)
     return outcome.code if isinstance(outcome, ClaimRefused) else "granted"
 
 
@@ -311,7 +314,7 @@ def lease_of(db: Database, holder: str = "leader") -> leases.LeaderLease:
 def test_claim_of_deleted_namespace_returns_capacity_after_delay(db: Database) -> None:
     fleet_setup.node(db, cpus=10)
     gone, kept = granted(db, 4, 100, 0), granted(db, 3, 100, 0, namespace="kept")
-    assert namespaces.delete(db, NAMESPACE)
+    assert namespaces.delete(db, NAMESPACE, by=FLEET)
     lease = lease_of(db)
 
     assert namespace_cleanup.clean(db, lease, 3600) == Cleaned(0)
@@ -327,7 +330,7 @@ def test_claim_of_deleted_namespace_returns_capacity_after_delay(db: Database) -
     assert all(f'"claim":"{gone.uuid}"' in event["payload"] for event in recorded)
     assert all('"by":"reconciler"' in event["payload"] for event in recorded)
     with pytest.raises(Conflict, match="stays reserved"):
-        namespaces.create(db, NAMESPACE)
+        namespaces.create(db, NAMESPACE, by=FLEET)
     fleet_setup.assert_exact(db)
 
 
@@ -336,7 +339,7 @@ def left_behind(db: Database, count: int) -> list[str]:
     fleet_setup.node(db, cpus=10)
     made = [granted(db, 1, 100, 0, namespace=f"left-{number}").uuid for number in range(count)]
     for number in range(count):
-        assert namespaces.delete(db, f"left-{number}")
+        assert namespaces.delete(db, f"left-{number}", by=FLEET)
     return sorted(made)
 
 
@@ -410,7 +413,7 @@ def test_reconciler_reports_remaining_claims(db: Database, monkeypatch: pytest.M
         return deleted(conn, uuid, **options)
 
     monkeypatch.setattr(claim_charges, "delete", broken)
-    cluster_config.store(db, "CLEANER_DELAY_SECONDS", "0")
+    cluster_config.store(db, "CLEANER_DELAY_SECONDS", "0", by=FLEET)
     leadership = Leadership(db, "one")
     reconciler = Reconciler(
         db, WakeUps(fakeredis.FakeStrictRedis()), lambda: cluster_config.load(db), leadership, monotonic=time.monotonic
@@ -427,7 +430,7 @@ def test_reconciler_reports_remaining_claims(db: Database, monkeypatch: pytest.M
 def test_only_leader_cleans(db: Database) -> None:
     fleet_setup.node(db, cpus=10)
     granted(db, 4, 100, 0)
-    namespaces.delete(db, NAMESPACE)
+    namespaces.delete(db, NAMESPACE, by=FLEET)
     former = lease_of(db)
     assert leases.renew(db, former, 0)
     lease_of(db, "other")
@@ -442,13 +445,13 @@ def test_only_leader_cleans(db: Database) -> None:
 def test_reconciler_cleanup_uses_configured_delay(db: Database) -> None:
     fleet_setup.node(db, cpus=10)
     granted(db, 4, 100, 0)
-    namespaces.delete(db, NAMESPACE)
+    namespaces.delete(db, NAMESPACE, by=FLEET)
     wake_ups, leadership = WakeUps(fakeredis.FakeStrictRedis()), Leadership(db, "one")
     reconciler = Reconciler(db, wake_ups, lambda: cluster_config.load(db), leadership, monotonic=time.monotonic)
     assert leadership.acquire() is not None
 
     assert reconciler.clean_namespaces() == 0
-    cluster_config.store(db, "CLEANER_DELAY_SECONDS", "0")
+    cluster_config.store(db, "CLEANER_DELAY_SECONDS", "0", by=FLEET)
     assert reconciler.clean_namespaces() == 1
     assert promised(db) == (0, 0, 0)
 
@@ -456,11 +459,11 @@ def test_reconciler_cleanup_uses_configured_delay(db: Database) -> None:
 def test_claim_in_deleted_or_unknown_namespace_is_refused(db: Database) -> None:
     fleet_setup.node(db, cpus=10)
     existing = granted(db, 2, 1, 1)
-    namespaces.delete(db, NAMESPACE)
+    namespaces.delete(db, NAMESPACE, by=FLEET)
 
     for namespace in (NAMESPACE, "nobody"):
-        claim_grants.delete(db, existing.uuid)
-        refused = claim_grants.grant(db, namespace, Amounts(1, 1, 1), 60, uuid=str(uuid.uuid4()))
+        claim_grants.delete(db, existing.uuid, by=FLEET)
+        refused = claim_grants.grant(db, namespace, Amounts(1, 1, 1), 60, uuid=str(uuid.uuid4()), by=FLEET)
         assert refused == ClaimRefused("not_found")
     assert fleet_setup.rows(db, "SELECT uuid FROM namespace_claims") == []
     fleet_setup.assert_exact(db)
@@ -469,9 +472,9 @@ def test_claim_in_deleted_or_unknown_namespace_is_refused(db: Database) -> None:
 def test_claim_of_deleted_namespace_does_not_grow(db: Database) -> None:
     fleet_setup.node(db, cpus=10)
     claim = granted(db, 2, 1, 1)
-    namespaces.delete(db, NAMESPACE)
+    namespaces.delete(db, NAMESPACE, by=FLEET)
 
-    assert claim_grants.change(db, claim.uuid, {"cpus": 3}) == ClaimRefused("not_found")
+    assert claim_grants.change(db, claim.uuid, {"cpus": 3}, by=FLEET) == ClaimRefused("not_found")
     assert promised(db) == (2, 0, 0)
 
 
@@ -486,8 +489,8 @@ def test_request_waits_for_namespace_deletion_then_gets_not_found(
 
     def meet(db: Database) -> Granted | ClaimRefused:
         if verb == "change":
-            return claim_grants.change(db, claim, {"cpus": 3})
-        return claim_grants.grant(db, NAMESPACE, Amounts(1, 1, 1), 60, uuid=fresh)
+            return claim_grants.change(db, claim, {"cpus": 3}, by=FLEET)
+        return claim_grants.grant(db, NAMESPACE, Amounts(1, 1, 1), 60, uuid=fresh, by=FLEET)
 
     with open_transaction(maria) as conn:
         assert namespaces.DELETE.run(conn, name=NAMESPACE).rowcount == 1

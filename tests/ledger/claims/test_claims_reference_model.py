@@ -17,6 +17,7 @@ from fleet.ledger.claims import claim_grants
 from fleet.ledger.claims.claim_grants import ClaimRefused
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import namespaces
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import Admitted, Refused
 from fleet.model.capacity.resources import CLUSTER_DIMENSIONS, Amounts
 from tests.support.ledger import fleet_setup
@@ -134,7 +135,7 @@ def acted(db: Database, node_id: int, model: ReferenceModel, seed: int) -> Itera
             actual = str(outcome.failing_stage) if isinstance(outcome, Refused) else "done"
             yield f"{act} {namespace} {sizes}", actual, model.create(fresh, namespace, sizes, hard=hard)
         elif act == "grant":
-            given = claim_grants.grant(db, namespace, Amounts(*limits), 3600, uuid=fresh)
+            given = claim_grants.grant(db, namespace, Amounts(*limits), 3600, uuid=fresh, by=FLEET)
             yield f"{act} {namespace} {limits}", code(given), model.grant(fresh, namespace, limits)
         elif act == "delete" and model.charges:
             gone = rng.choice(list(model.charges))
@@ -143,10 +144,10 @@ def acted(db: Database, node_id: int, model: ReferenceModel, seed: int) -> Itera
         elif act in {"change", "give up"} and model.claims:
             claim = rng.choice(list(model.claims))
             if act == "change":
-                changed = claim_grants.change(db, claim, dict(zip(CLUSTER_DIMENSIONS, limits, strict=True)))
+                changed = claim_grants.change(db, claim, dict(zip(CLUSTER_DIMENSIONS, limits, strict=True)), by=FLEET)
                 yield f"{act} {model.claims[claim]} to {limits}", code(changed), model.change(claim, limits)
             elif rng.random() < 0.3:
-                assert claim_grants.delete(db, claim) is not None
+                assert claim_grants.delete(db, claim, by=FLEET) is not None
                 del model.claims[claim]
 
 

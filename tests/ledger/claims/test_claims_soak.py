@@ -23,6 +23,7 @@ from fleet.ledger.claims import claim_grants
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import leases
+from fleet.model.access.actor import FLEET
 from tests.servers import MariaDBServer
 from tests.support.ledger import claim_setup, fleet_setup
 from tests.support.ledger.fleet_setup import ask
@@ -160,7 +161,7 @@ def test_trigger_rejects_only_writes_that_take_reserved_capacity(db: Database) -
             # Neither the namespace's own overage nor usage returned after expiry takes reserved capacity.
             over = fleet_setup.admitted(db, ask(node_id, cpus=6, namespace="tenant"))
         claim_setup.until_past(db, claim)
-        assert claim_grants.delete(db, claim.uuid) is not None
+        assert claim_grants.delete(db, claim.uuid, by=FLEET) is not None
         fleet_setup.delete(db, over)
     fleet_setup.assert_exact(db)
 

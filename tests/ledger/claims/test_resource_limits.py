@@ -5,6 +5,7 @@ import json
 import pytest
 
 from fleet.ledger.claims import claim_grants, claim_views
+from fleet.model.access.actor import FLEET
 from fleet.model.request import InstanceRequest
 from fleet.services.explaining.explain import explain
 from fleet.services.explaining.shape_capacity import capacity
@@ -28,7 +29,7 @@ def limited(db, enforcement="hard", **limits):
     for name in ("n1", "n2"):
         supply_setup.node(ctx, name, licence=10, gbit=10)
     claim = claim_setup.granted(db, NAMESPACE, 100, 10_000, 0).uuid
-    claim_grants.change(db, claim, {}, resources=limits)
+    claim_grants.change(db, claim, {}, resources=limits, by=FLEET)
     return ctx, claim
 
 
@@ -78,7 +79,7 @@ def test_limit_reserves_nothing(db):
 def test_advisory_limit_warns_about_those_of_a_batch_that_exceed_it(db):
     ctx, _ = limited(db, "advisory", licence=2)
 
-    made = create_batch(ctx, [WaitingCreate(NAMESPACE, REQUEST)] * 3)
+    made = create_batch(ctx, [WaitingCreate(NAMESPACE, REQUEST, by=FLEET)] * 3)
 
     (event,) = (row for row in fleet_setup.events_of(db, OVER) if row["object_type"] == "instance")
     assert event["object_id"] == made[2].uuid
@@ -91,7 +92,7 @@ def test_advisory_limits_warn_alike_in_a_dry_run_the_answer_and_a_retry(db):
     request = InstanceRequest(cpus=1, memory_mb=64, disk_gb=2, **ONE)
 
     (warning,) = explain(ctx, NAMESPACE, request).warnings
-    answer = create_instance(ctx, NAMESPACE, request)
+    answer = create_instance(ctx, NAMESPACE, request, by=FLEET)
 
     assert "above its claim: 2 of 0 GiB of disk, 1 of 0 licence" in warning
     assert answer.warnings == replayed(ctx, answer.kept()).warnings == (warning,)
@@ -103,8 +104,8 @@ def test_move_counts_once_and_a_resize_only_its_increase(db):
     resized = created(ctx, ONE, external=True).uuid
     chosen(choose_destination(ctx, moving))
 
-    assert resize_instance(ctx, resized, {}, resources={"licence": 2}).uuid == resized
-    assert refused(resize_instance(ctx, resized, {}, resources={"licence": 3})).code == "claim_exceeded"
+    assert resize_instance(ctx, resized, {}, resources={"licence": 2}, by=FLEET).uuid == resized
+    assert refused(resize_instance(ctx, resized, {}, resources={"licence": 3}, by=FLEET)).code == "claim_exceeded"
     fleet_setup.abort(db, moving, "test")
     chosen(choose_destination(ctx, moving))
     assert claim_views.get(db, NAMESPACE, claim).used_resources == {"licence": 3}
@@ -128,7 +129,7 @@ def test_update_changes_only_what_it_names(db):
     ctx, claim = limited(db, licence=2, gbit=5)
     created(ctx, custom_resources={"licence": 2})
 
-    assert claim_grants.change(db, claim, {"cpus": 50}).limit_resources == {"gbit": 5, "licence": 2}
-    assert claim_grants.change(db, claim, {}, resources={"licence": 1}).code == "claim_below_usage"
-    assert claim_grants.change(db, claim, {}, resources={"licence": None}).limit_resources == {"gbit": 5}
-    assert claim_grants.change(db, claim, {}, resources={"gbit": None}).limit_resources == {}
+    assert claim_grants.change(db, claim, {"cpus": 50}, by=FLEET).limit_resources == {"gbit": 5, "licence": 2}
+    assert claim_grants.change(db, claim, {}, resources={"licence": 1}, by=FLEET).code == "claim_below_usage"
+    assert claim_grants.change(db, claim, {}, resources={"licence": None}, by=FLEET).limit_resources == {"gbit": 5}
+    assert claim_grants.change(db, claim, {}, resources={"gbit": None}, by=FLEET).limit_resources == {}

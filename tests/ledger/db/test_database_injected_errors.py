@@ -19,6 +19,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import samples
 from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.history import decisions
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import AdmissionOutcome, Admitted, AlreadyPlaced, Busy, Refused
 from fleet.model.errors import DatabaseUnavailable
 from tests.servers import MariaDBServer, wait_until
@@ -267,8 +268,8 @@ def publishing(db: Database, node_id: int) -> Callable[[], Any]:
 
 
 def cordoning(db: Database, node_id: int) -> Callable[[], Any]:
-    samples.set_scheduling(db, "n", "enabled")
-    return lambda: samples.set_scheduling(db, "n", "cordoned")
+    samples.set_scheduling(db, "n", "enabled", by=FLEET)
+    return lambda: samples.set_scheduling(db, "n", "cordoned", by=FLEET)
 
 
 def reconciling(db: Database, node_id: int) -> Callable[[], Any]:

@@ -12,6 +12,7 @@ import pytest
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import samples
 from fleet.ledger.records import operations
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict, DatabaseUnavailable, NodeNotFound
 from fleet.model.lifecycle import OperationKind, OperationState
 from tests.support.databases.error_injection import Injector, lost
@@ -104,7 +105,7 @@ def test_unknown_target_or_wrong_state_is_still_refused(db: Database) -> None:
     running = an_operation(db, OperationState.DONE)
 
     with pytest.raises(NodeNotFound):
-        samples.remove_node(db, "nobody")
+        samples.remove_node(db, "nobody", by=FLEET)
     for act in (retry_operation, cancel_operation):
         with pytest.raises(Conflict):
             act(db, running)

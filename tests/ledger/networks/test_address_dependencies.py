@@ -8,6 +8,7 @@ import pytest
 from fleet.ledger import updates
 from fleet.ledger.checks import address_list, duplicate_addresses
 from fleet.ledger.networks import address_dependencies, addresses, allocation, changes, records
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import AddressTaken
 from fleet.model.request import InstanceRequest
 from fleet.services.explaining.explain import explain
@@ -45,7 +46,7 @@ def naming(address, network="lan", **servers):
 
 
 def change(ctx, name="prod", **fields):
-    changes.update(ctx.database, name, fields)
+    changes.update(ctx.database, name, fields, by=FLEET)
     ctx.configuration.forget()
 
 
@@ -97,7 +98,7 @@ def test_named_servers_stay_back_whenever_the_range_comes(db, ctx, order):
         define(ctx, **THREE | ({"range": "192.0.2.12-192.0.2.12"} if order == "range widened" else {}))
     created(ctx, naming("192.0.2.50", gateways=["192.0.2.10"], dns=["192.0.2.11"]))
     if order == "network made again":
-        changes.delete(db, "prod")
+        changes.delete(db, "prod", by=FLEET)
     if order == "range widened":
         change(ctx, range=THREE["range"])
     elif order != "range first":

@@ -10,6 +10,7 @@ from fleet.agent.engine.dispatch import carry_out
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.networks import addresses, allocation, changes
 from fleet.ledger.records.access import namespaces
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import AddressTaken, Conflict, Forbidden
 from fleet.model.lifecycle import OperationKind
 from fleet.model.networks.cluster_network import RangeRoom
@@ -117,24 +118,24 @@ def test_full_range_names_lost_holders_only_to_their_namespace(db, ctx):
     lost = created(ctx, PROD, name="ghost")
     end_create(ctx, lost)
     fleet_setup.execute(db, "UPDATE instances SET state = 'lost'")
-    delete_instance(ctx, lost.uuid, None)
+    delete_instance(ctx, lost.uuid, None, by=FLEET)
     addresses.remove_free(db)
     namespaces.ensure(db, "other")
 
     assert "instances, such as ghost, hold 1" in refused(create(ctx, PROD)).detail
     assert "instances hold 1" in refused(create(ctx, PROD, "other")).detail
     with pytest.raises(Conflict, match="tenant/ghost"):
-        changes.delete(db, "prod")
+        changes.delete(db, "prod", by=FLEET)
 
 
 def test_replay_dry_run_refusal_and_redirect_take_no_address(db, ctx):
     network = define(ctx, **THREE)
     define(ctx, on="dmz", name="edge", **THREE | {"range": "192.0.2.1-192.0.2.1"})
     key = RetryKey(namespace=NAMESPACE, key="k", digest="d")
-    made = create_instance(ctx, NAMESPACE, REQUEST, key)
+    made = create_instance(ctx, NAMESPACE, REQUEST, key, by=FLEET)
     host(ctx, "b", "lan")
 
-    assert create_instance(ctx, NAMESPACE, REQUEST, key).uuid == made.uuid
+    assert create_instance(ctx, NAMESPACE, REQUEST, key, by=FLEET).uuid == made.uuid
     explain(ctx, NAMESPACE, REQUEST)
     refused(create(ctx, networks=["prod", "edge"]))
     assert redirected(db, ctx, made) == "b"
@@ -148,7 +149,7 @@ def test_fork_gets_its_own_address(ctx):
     define(ctx, **THREE)
     source = running(ctx, PROD)
 
-    assert address_of(ctx, fork(ctx, source.uuid, fork_request(stored(ctx, source)))) == "192.0.2.11"
+    assert address_of(ctx, fork(ctx, source.uuid, fork_request(stored(ctx, source)), by=FLEET)) == "192.0.2.11"
 
 
 def test_copy_from_a_snapshot_joins_anew_and_a_restore_keeps_the_address(db, ctx, tmp_path):
@@ -158,12 +159,12 @@ def test_copy_from_a_snapshot_joins_anew_and_a_restore_keeps_the_address(db, ctx
     define(ctx, **THREE)
     source = created(ctx, PROD, disk_gb=1)
     carry_out(worker, source.operation_id)
-    carry_out(worker, take_snapshot(ctx, source.uuid, None, "first").operation_id)
+    carry_out(worker, take_snapshot(ctx, source.uuid, None, "first", by=FLEET).operation_id)
 
     copy = created(ctx, PROD, snapshot="first")
-    changes.update(db, "prod", {"namespaces": ["shop"]})
-    carry_out(worker, change_power(ctx, source.uuid, None, OperationKind.STOP).operation_id)
-    assert carry_out(worker, restore_instance(ctx, source.uuid, None, "first").operation_id) == "done"
+    changes.update(db, "prod", {"namespaces": ["shop"]}, by=FLEET)
+    carry_out(worker, change_power(ctx, source.uuid, None, OperationKind.STOP, by=FLEET).operation_id)
+    assert carry_out(worker, restore_instance(ctx, source.uuid, None, "first", by=FLEET).operation_id) == "done"
 
     assert (address_of(ctx, source), address_of(ctx, copy)) == ("192.0.2.10", "192.0.2.11")
     with pytest.raises(Forbidden):
@@ -188,7 +189,7 @@ def test_waiting_create_gets_its_address_when_one_is_free(ctx):
 
 def test_batch_shares_a_transaction_until_the_range_is_short(ctx):
     define(ctx, **THREE)
-    two = [WaitingCreate(NAMESPACE, REQUEST)] * 2
+    two = [WaitingCreate(NAMESPACE, REQUEST, by=FLEET)] * 2
 
     assert [address_of(ctx, made) for made in create_batch(ctx, two)] == ["192.0.2.10", "192.0.2.11"]
     third, fourth = (alone() for alone in create_batch(ctx, two))
@@ -204,15 +205,15 @@ def test_node_without_filter_gets_no_guest_until_the_filter_is_off(db, ctx):
     assert refusal.counts == {"network_access": {"cannot_filter": 1}}
     assert "cannot filter" in refusal.detail
     with pytest.raises(Conflict, match="cannot filter"):
-        fork(ctx, source.uuid, fork_request(stored(ctx, source)))
-    changes.update(db, "prod", {"filter": False})
+        fork(ctx, source.uuid, fork_request(stored(ctx, source)), by=FLEET)
+    changes.update(db, "prod", {"filter": False}, by=FLEET)
     assert "filtered" not in stored(ctx, created(ctx, PROD)).request["interfaces"]["lan"]
     assert_replays(ctx, refusal.decision_id)
 
 
 def test_range_that_moves_after_the_decision_gives_a_new_address(db, ctx):
     define(ctx, **THREE)
-    late = overtaken(ctx, lambda: changes.update(db, "prod", {"range": "192.0.2.20-192.0.2.30"}))
+    late = overtaken(ctx, lambda: changes.update(db, "prod", {"range": "192.0.2.20-192.0.2.30"}, by=FLEET))
 
     assert address_of(ctx, created(late, PROD)) == "192.0.2.20"
 
@@ -237,7 +238,9 @@ def test_racing_creates_fill_a_range_and_share_no_address(maria):
         own = processes[number]
         body = PROD | {"placement": {"node": "abcd"[number]}, "unique_name": number % 2 == 0, "name": f"web{number}"}
         if number == 0:
-            batch = [WaitingCreate(NAMESPACE, InstanceRequest(cpus=1, memory_mb=64, placement={"node": "e"}))] * 2
+            batch = [
+                WaitingCreate(NAMESPACE, InstanceRequest(cpus=1, memory_mb=64, placement={"node": "e"}), by=FLEET)
+            ] * 2
             return [result() if callable(result) else result for result in create_batch(own, batch)]
         try:
             return [create(own, body | naming("192.0.2.11") if number == 1 else body)]

@@ -3,6 +3,7 @@
 import pytest
 
 from fleet.ledger.networks import addresses, allocation, changes, records
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict
 from fleet.model.networks.cluster_network import RangeRoom
 from fleet.model.networks.interfaces import interfaces_of
@@ -65,15 +66,15 @@ def test_full_second_range_refuses_and_takes_nothing_of_the_first(db, ctx):
 def test_second_subnet_can_come_later_and_stays_while_it_is_in_use(db, ctx):
     define(ctx, **THREE)
     earlier = created(ctx, PROD)
-    changes.update(db, "prod", IPV6)
+    changes.update(db, "prod", IPV6, by=FLEET)
     later = created(ctx, PROD, name="web")
 
     assert address_of(ctx, earlier) == "192.0.2.10"
     for change in (NO_IPV6, {"second_gateway": "2001:db8::10"}):
         with pytest.raises(Conflict, match="2001:db8::10 of tenant/web"):
-            changes.update(db, "prod", change)
+            changes.update(db, "prod", change, by=FLEET)
     remove(ctx, later)
-    changes.update(db, "prod", NO_IPV6)
+    changes.update(db, "prod", NO_IPV6, by=FLEET)
 
 
 def test_excluded_addresses_are_skipped_until_the_exclusion_ends(db, ctx):
@@ -82,7 +83,7 @@ def test_excluded_addresses_are_skipped_until_the_exclusion_ends(db, ctx):
     assert address_of(ctx, created(ctx, PROD)) == "192.0.2.12"
     assert allocation.room(db, network) == RangeRoom("prod", total=1, used=1)
     assert create(ctx, PROD).code == "range_full"
-    changes.update(db, "prod", {"exclude": ["192.0.2.10"]})
+    changes.update(db, "prod", {"exclude": ["192.0.2.10"]}, by=FLEET)
     ctx.configuration.forget()
     assert address_of(ctx, created(ctx, PROD)) == "192.0.2.11"
 
@@ -100,7 +101,7 @@ def test_address_in_use_cannot_be_excluded(db, ctx):
 
     for entry, holder in (("192.0.2.5-192.0.2.11", "web"), ("2001:db8::10", "web"), ("192.0.2.99", "named")):
         with pytest.raises(Conflict, match=rf"cannot exclude addresses that are in use: \S+ of tenant/{holder};"):
-            changes.update(db, "prod", {"exclude": [entry]})
+            changes.update(db, "prod", {"exclude": [entry]}, by=FLEET)
     assert records.on(db, "lan") == network
 
 
@@ -117,4 +118,4 @@ def test_excluded_address_can_be_named_or_leased_by_dhcp(db, ctx):
     define(ctx, **THREE, exclude=["192.0.2.10-192.0.2.11"])
 
     assert address_of(ctx, created(ctx, naming("192.0.2.10/24"))) == "192.0.2.10"
-    changes.update(db, "prod", {"exclude": ["192.0.2.10-192.0.2.12"]})
+    changes.update(db, "prod", {"exclude": ["192.0.2.10-192.0.2.12"]}, by=FLEET)

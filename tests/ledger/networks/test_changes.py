@@ -7,6 +7,7 @@ from fleet.ledger.checks import address_list
 from fleet.ledger.networks import allocation, changes, members, records
 from fleet.ledger.plan import Plan
 from fleet.ledger.records.instances import InstanceChange
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict
 from tests.support.ledger import fleet_setup
 from tests.support.ledger.network_setup import PROD, THREE, address_of, define, host, remove, report
@@ -32,7 +33,7 @@ def test_earlier_interfaces_are_listed_and_keep_their_addresses(db, ctx):
     new = created(ctx, PROD)
     assert address_of(ctx, new) == "192.0.2.12"
     remove(ctx, new)
-    changes.delete(db, "prod")
+    changes.delete(db, "prod", by=FLEET)
     assert allocation.room(db, network).used == 1
 
 
@@ -55,21 +56,21 @@ def test_addresses_in_use_keep_the_range_and_the_record(db, ctx):
 
     for change in ({"range": "192.0.2.11-192.0.2.12"}, {"range": None}, {"gateway": "192.0.2.10"}):
         with pytest.raises(Conflict, match=r"192\.0\.2\.10 of tenant/web"):
-            changes.update(db, "prod", change)
+            changes.update(db, "prod", change, by=FLEET)
     with pytest.raises(Conflict, match="in use"):
-        changes.delete(db, "prod")
+        changes.delete(db, "prod", by=FLEET)
 
     assert records.on(db, "lan") == network
-    changes.update(db, "prod", {"range": "192.0.2.10-192.0.2.10"})
+    changes.update(db, "prod", {"range": "192.0.2.10-192.0.2.10"}, by=FLEET)
 
 
 def test_guest_can_become_the_dns_server_of_its_network(db, ctx):
     define(ctx, **THREE)
 
-    changes.update(db, "prod", {"dns": [address_of(ctx, created(ctx, PROD))]})
+    changes.update(db, "prod", {"dns": [address_of(ctx, created(ctx, PROD))]}, by=FLEET)
 
     with pytest.raises(Conflict, match="in use"):
-        changes.delete(db, "prod")
+        changes.delete(db, "prod", by=FLEET)
 
 
 def test_range_cannot_grow_over_a_floating_address(db, ctx):
@@ -79,7 +80,7 @@ def test_range_cannot_grow_over_a_floating_address(db, ctx):
     fleet_setup.execute(db, f"UPDATE instances SET request = {floating}")
 
     with pytest.raises(Conflict, match="floating"):
-        changes.update(db, "prod", {"range": "192.0.2.10-192.0.2.20"})
+        changes.update(db, "prod", {"range": "192.0.2.10-192.0.2.20"}, by=FLEET)
 
 
 def test_each_name_means_one_network(db, ctx):

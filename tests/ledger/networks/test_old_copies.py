@@ -5,6 +5,7 @@ import pytest
 from fleet.ledger.checks import duplicate_addresses, observed_domains
 from fleet.ledger.networks import addresses, allocation, changes, former_addresses, old_copies, records
 from fleet.ledger.records import operations
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import AddressTaken
 from fleet.model.lifecycle import OperationKind, OperationState
 from fleet.model.operations.operation import KEEP_DISKS
@@ -71,7 +72,7 @@ def test_deleted_instance_keeps_its_address_until_its_old_domain_is_removed(db, 
     else:
         made = created(ctx, PROD)
         set_state(ctx, made, "lost")
-        delete_instance(ctx, made.uuid, None)
+        delete_instance(ctx, made.uuid, None, by=FLEET)
         [removal] = [operation.uuid for operation in operations.all_open(db, made.uuid)]
     assert used(ctx) == 1
 
@@ -80,7 +81,7 @@ def test_deleted_instance_keeps_its_address_until_its_old_domain_is_removed(db, 
     with pytest.raises(AddressTaken, match="failed to remove it"):
         create(ctx, NAMING_FIRST)
 
-    retry(ctx, operations.get(db, removal))
+    retry(ctx, operations.get(db, removal), by=FLEET)
     end(ctx, removal, OperationState.DONE)
     assert used(ctx) == 0
 
@@ -140,7 +141,7 @@ def test_reported_address_of_a_lost_guest_outlasts_its_range(db, ctx):
     report(ctx, made, addresses=("192.0.2.10",))
     fleet_setup.execute(db, "UPDATE instances SET state = 'lost', guest = JSON_REMOVE(guest, '$.addresses')")
 
-    changes.delete(db, "prod")
+    changes.delete(db, "prod", by=FLEET)
     define(ctx, **THREE)
 
     assert address_of(ctx, created(ctx, PROD)) == "192.0.2.11"
@@ -156,7 +157,7 @@ def test_replaced_address_stays_taken_until_the_old_domain_is_removed(db, ctx):
     former_addresses.follow_boot(db, made.uuid, is_reboot=True)
     assert used(ctx) == 1
 
-    retry(ctx, operations.get(db, removal))
+    retry(ctx, operations.get(db, removal), by=FLEET)
     end(ctx, removal, OperationState.DONE)
     confirm(ctx, made)
     assert used(ctx) == 0

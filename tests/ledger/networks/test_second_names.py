@@ -5,6 +5,7 @@ import pytest
 from fleet.ledger.networks import changes, records
 from fleet.ledger.nodes import samples
 from fleet.ledger.records.access import namespaces
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict, Forbidden
 from fleet.model.nodes.sample import SampleIn
 from fleet.model.request import Reason
@@ -44,7 +45,7 @@ def test_bridge_with_two_names_cannot_be_restricted(db, ctx, guard):
     assert records.load(db) == {}
     unguarded = define(ctx)
     with pytest.raises(Conflict, match="same bridge"):
-        changes.update(db, "prod", guard)
+        changes.update(db, "prod", guard, by=FLEET)
     assert records.on(db, "lan") == unguarded
     created(ctx, OLD)
 
@@ -62,12 +63,12 @@ def test_nobody_joins_under_a_name_that_comes_later(db, ctx, guard):
             with pytest.raises(Forbidden, match="old is a second name"):
                 create(ctx, body, namespace)
     with pytest.raises(Forbidden, match="old is a second name"):
-        fork(ctx, source.uuid, fork_request(stored(ctx, source)), force=True)
+        fork(ctx, source.uuid, fork_request(stored(ctx, source)), force=True, by=FLEET)
     assert "old is a second name" in joining.why_closed(ctx, stored(ctx, unbegun))
     with pytest.raises(Conflict, match="which network prod restricts"):
         define(ctx, on="old", name="open")
     created(ctx, PROD, "shop")
-    changes.update(db, "prod", {"namespaces": ["shop", "system"]})
+    changes.update(db, "prod", {"namespaces": ["shop", "system"]}, by=FLEET)
 
 
 def test_admin_hears_of_the_name_once(db, ctx):
@@ -88,7 +89,7 @@ def test_network_on_the_second_name_cannot_become_guarded(db, ctx, guard):
     offer(ctx, "a", "old", "lan", **ONE_BRIDGE)
 
     with pytest.raises(Conflict, match="old and lan are the same bridge on a, which network prod restricts"):
-        changes.update(db, "open", guard)
+        changes.update(db, "open", guard, by=FLEET)
 
     assert records.on(db, "old") == unguarded
 
@@ -109,7 +110,7 @@ def test_name_needs_attention_while_its_bridge_is_restricted(db, ctx):
     offer(ctx, "a", "lan")
     assert problems_after_sample() == []
     offer(ctx, "a", "old", "lan", **ONE_BRIDGE)
-    changes.update(db, "prod", {"namespaces": []})
+    changes.update(db, "prod", {"namespaces": []}, by=FLEET)
     assert problems_after_sample() == []
 
 

@@ -6,6 +6,7 @@ from uuid import uuid4
 from fleet.ledger.checks import neglected
 from fleet.ledger.nodes import broken_hosts, node_registry, samples
 from fleet.ledger.records.task_state import tasks
+from fleet.model.access.actor import FLEET
 from fleet.model.nodes.node import Scheduling
 from fleet.model.storage.storage_pools import PoolSample
 from fleet.model.tasks.broken_host import Lack, Tally, tally
@@ -25,7 +26,7 @@ def test_nodes_are_read_with_what_they_lack(db):
     publish(db, "a", offline="it hangs")
     publish(db, "b", offline_networks="lan,dmz")
     publish(db, "c")
-    samples.set_scheduling(db, "c", Scheduling.CORDONED)
+    samples.set_scheduling(db, "c", Scheduling.CORDONED, by=FLEET)
     pool = Lack("pool", "vms")
     lan = Lack("network", "lan")
 
@@ -40,7 +41,7 @@ def test_only_the_tasks_of_broken_hosts_count_as_departures(db):
     def start(node, **details):
         move = Move(position=0, instance_uuid=str(uuid4()), name="web", namespace="system", source=node)
         stored = EvacuationDetails(**details).stored()
-        task = Task(id=str(uuid4()), kind=TaskKind.EVACUATE, node=node, moves=(move,), details=stored)
+        task = Task(id=str(uuid4()), kind=TaskKind.EVACUATE, node=node, moves=(move,), details=stored, by=FLEET)
         return db.unit(lambda conn: tasks.insert(conn, task, 60))
 
     start("dead")

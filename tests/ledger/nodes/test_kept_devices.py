@@ -9,6 +9,7 @@ from fleet.ledger.nodes import kept_devices, node_registry, samples, supplies
 from fleet.ledger.nodes.gpu_refresh import GpuListing
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import Admitted, Stage
 from fleet.model.capacity.stock import Stock
 from fleet.model.capacity.supply import UNKNOWN_NAMESPACE, Need
@@ -84,7 +85,7 @@ def test_mark_outlasts_a_withdrawal_a_new_name_and_the_removal_of_its_node(db, n
     offer(db)
     offer(db, FIRST, SECOND, name="ssd")
     assert marks(db, node_id) == {FIRST: "shop", SECOND: ""}
-    samples.remove_node(db, "n1")
+    samples.remove_node(db, "n1", by=FLEET)
     fleet_setup.register(db, "n1", backend="libvirt")
     offer(db, FIRST, SECOND)
     assert marks(db, node_id) == {FIRST: "shop", SECOND: ""}
@@ -140,7 +141,7 @@ def test_disk_takes_its_mark_to_another_node(db, node_id):
 
 
 def list_cards(db, *cards, node="n1"):
-    samples.set_gpus(db, node, GpuListing(cards=cards, slices=()))
+    samples.set_gpus(db, node, GpuListing(cards=cards, slices=(), by=FLEET))
 
 
 def ask_card(node_id, namespace, **more):
@@ -215,7 +216,7 @@ def test_mark_of_a_gpu_outlasts_its_absence_the_removal_of_its_node_and_a_move(d
     list_cards(db)
     fleet_setup.execute(db, "UPDATE node_gpus SET updated_at = 0")
     list_cards(db, card("c"))
-    samples.remove_node(db, "n1")
+    samples.remove_node(db, "n1", by=FLEET)
     other_id = gpu_setup.node(db, gpus=[card("a"), card("b"), card("c")])
 
     assert card_marks(db, other_id) == {"a": "shop", "b": "", "c": ""}

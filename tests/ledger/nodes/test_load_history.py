@@ -2,6 +2,7 @@
 
 from fleet.ledger.nodes import load_history, samples
 from fleet.ledger.nodes.load_history import BUCKET_SECONDS, KEPT_SECONDS
+from fleet.model.access.actor import FLEET
 from tests.support.databases.time_travel import SECOND_US, still
 from tests.support.ledger import fleet_setup
 
@@ -28,6 +29,6 @@ def test_buckets_average_skip_stale_samples_and_are_overwritten_after_a_day(db):
     assert points_after(db, KEPT_SECONDS, cpu_load_1=8) == [(1200, None, 0), (KEPT_SECONDS, 2, 0)]
     assert len(fleet_setup.rows(db, "SELECT * FROM node_load")) == 2
 
-    samples.remove_node(db, "a")
+    samples.remove_node(db, "a", by=FLEET)
     assert fleet_setup.rows(db, "SELECT * FROM node_load") == []
     assert load_history.listing(db, KEPT_SECONDS, 10) == [("b", [])]

@@ -13,6 +13,7 @@ from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.nodes.gpu_refresh import GpuListing
 from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records import operations
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict
 from fleet.model.hardware.gpu_report import ReportedUnit, Unit
 from fleet.model.lifecycle import OperationKind, OperationState
@@ -94,7 +95,7 @@ def test_only_declared_gpus_record_actor(db: Database) -> None:
     card = ReportedUnit(unit=Unit.CARD, uuid="GPU-1", model="A100")
 
     samples.set_gpus(db, "n", GpuListing(cards=[card], strict=True, by=BY))
-    samples.set_gpus(db, "n", GpuListing(cards=[]))
+    samples.set_gpus(db, "n", GpuListing(cards=[], by=FLEET))
 
     declared, measured = payloads(db, "gpu inventory changed")
     assert (declared["added_uuids"], declared["by"]) == (["GPU-1"], BY)

@@ -8,6 +8,7 @@ import pytest
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_tokens, samples
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Forbidden, NotFound
 from fleet.services.access.authentication import Caller, hashed_token
 from fleet.services.base.idempotency import RetryKey
@@ -63,7 +64,7 @@ def test_token_of_removed_node_is_not_restored_by_reregistration(db: Database) -
     fleet_setup.register(db, "n1")
     create(db, ADMIN, "n1", None, secret=SECRET)
 
-    samples.remove_node(db, "n1")
+    samples.remove_node(db, "n1", by=FLEET)
     assert not node_tokens.READ.scalar(db, name="n1")
 
     fleet_setup.register(db, "n1")

@@ -10,6 +10,7 @@ import pytest
 from fleet.ledger.capacity import holdings
 from fleet.ledger.nodes import node_registry, pool_identities, samples, supplies
 from fleet.ledger.plan import GuardRefused
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.supply import NO_NODE, Need
 from fleet.model.nodes.sample import SampleIn
 from fleet.model.storage.storage_pools import PoolSample, pools_in
@@ -90,7 +91,7 @@ def test_name_stays_taken_while_its_pool_is_offline_but_not_after_its_node_is_re
     site.report("a", vms={"offline": "it hangs", "identity": ""})
     assert site.report("b", vms={"identity": "two/1/id"})
 
-    samples.remove_node(site.db, "a")
+    samples.remove_node(site.db, "a", by=FLEET)
     assert not site.report("b", vms={"identity": "two/1/id"})
 
 

@@ -12,6 +12,7 @@ import pytest
 from fleet.ledger.capacity import cluster
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry, samples
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import Admitted, Refused
 from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.errors import Conflict, NodeNotFound
@@ -144,8 +145,8 @@ def test_node_record_update_keeps_its_limits(db: Database) -> None:
     fleet_setup.register(db, name)
     fleet_setup.publish(db, name, cpus=8, memory_mb=32 * 1024, memory_reserved_mb=None, config=config)
     before = node_registry.get(db, name)
-    node_registry.update(db, name, {"region": "north"})
-    node_registry.register(db, node_registry.NodeIn(name=name, declared={"labels": {"tier": "gold"}}))
+    node_registry.update(db, name, {"region": "north"}, by=FLEET)
+    node_registry.register(db, node_registry.NodeIn(name=name, declared={"labels": {"tier": "gold"}}), by=FLEET)
     touched = node_registry.get(db, name)
     fleet_setup.publish(db, name, cpus=8, memory_mb=32 * 1024, memory_reserved_mb=None, config=config)
     after = node_registry.get(db, name)
@@ -313,19 +314,19 @@ def test_silence_does_not_replace_the_good_probes(db: Database) -> None:
 def test_publish_never_undoes_cordon_or_drain(db: Database) -> None:
     node_id = fleet_setup.node(db, "n", cpus=8)
     for scheduling in ("cordoned", "draining"):
-        samples.set_scheduling(db, "n", scheduling)
+        samples.set_scheduling(db, "n", scheduling, by=FLEET)
         fleet_setup.publish(db, "n", cpus=8)
         refused = fleet_setup.admit(db, ask(node_id))
         assert isinstance(refused, Refused)
         assert (refused.ineligible, refused.scheduling) == ("scheduling", scheduling)
         assert totals(db)[3] == 1, "cordoned and draining nodes count"
-    samples.set_scheduling(db, "n", "enabled")
+    samples.set_scheduling(db, "n", "enabled", by=FLEET)
     assert isinstance(fleet_setup.admit(db, ask(node_id)), Admitted)
 
 
 def test_cordon_before_first_sample_holds(db: Database) -> None:
     node_id = fleet_setup.register(db, "n")
-    samples.set_scheduling(db, "n", "cordoned")
+    samples.set_scheduling(db, "n", "cordoned", by=FLEET)
     fleet_setup.publish(db, "n", cpus=8)
 
     assert isinstance(fleet_setup.admit(db, ask(node_id)), Refused)
@@ -344,7 +345,7 @@ def test_totals_are_exact_after_every_step(db: Database) -> None:
         (lambda: fleet_setup.publish(db, "a", cpus=6, memory_mb=90, disk_gb=9, age="899.9"), (10, 140, 14, 2)),
         (lambda: fleet_setup.publish(db, "a", cpus=6, memory_mb=90, disk_gb=9, healthy=False), (7, 80, 8, 1)),
         (lambda: fleet_setup.delete(db, held), (4, 50, 5, 1)),
-        (lambda: samples.remove_node(db, "a"), (4, 50, 5, 1)),
+        (lambda: samples.remove_node(db, "a", by=FLEET), (4, 50, 5, 1)),
     ]
     for step, expected in steps:
         step()
@@ -387,10 +388,10 @@ def test_removed_node_leaves_totals_and_admits_nothing(db: Database) -> None:
     ids = [fleet_setup.node(db, f"n{number}", cpus=10, memory_mb=100, disk_gb=10) for number in range(5)]
     held = fleet_setup.admitted(db, ask(ids[0]))
     with pytest.raises(Conflict, match="still holds tenant/instance;") as refused:
-        samples.remove_node(db, "n0")
+        samples.remove_node(db, "n0", by=FLEET)
     assert refused.value.extra["instances"] == [held]
     fleet_setup.delete(db, held)
-    samples.remove_node(db, "n0")
+    samples.remove_node(db, "n0", by=FLEET)
 
     assert totals(db) == (40, 400, 40, 4)
     refused = fleet_setup.admit(db, ask(ids[0]))
@@ -399,15 +400,15 @@ def test_removed_node_leaves_totals_and_admits_nothing(db: Database) -> None:
     assert isinstance(fleet_setup.admit(db, ask(ids[0], admit_unsized=True)), Refused)
     with pytest.raises(NodeNotFound):
         fleet_setup.publish(db, "n0", cpus=10)
-    samples.set_scheduling(db, "n1", "cordoned")
+    samples.set_scheduling(db, "n1", "cordoned", by=FLEET)
     assert totals(db)[3] == 4
     fleet_setup.assert_exact(db)
 
 
 def test_removed_node_that_is_registered_again_starts_anew(db: Database) -> None:
     node_id = fleet_setup.node(db, "n", cpus=10)
-    samples.set_scheduling(db, "n", "cordoned")
-    samples.remove_node(db, "n")
+    samples.set_scheduling(db, "n", "cordoned", by=FLEET)
+    samples.remove_node(db, "n", by=FLEET)
     assert fleet_setup.register(db, "n") == node_id
     assert totals(db)[3] == 0
     fleet_setup.publish(db, "n", cpus=4)

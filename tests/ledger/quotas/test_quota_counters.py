@@ -4,6 +4,7 @@ from fleet.ledger.checks.reconcile import reconcile
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import leases
+from fleet.model.access.actor import FLEET
 from tests.support.ledger import fleet_setup
 from tests.support.ledger.quota_setup import set_quota, used
 
@@ -27,5 +28,5 @@ def test_wrong_counters_are_found_and_corrected(db):
 def test_quota_goes_with_its_namespace(db):
     set_quota(db, "shop", cpus=1)
 
-    namespaces.delete(db, "shop")
+    namespaces.delete(db, "shop", by=FLEET)
     assert fleet_setup.rows(db, "SELECT namespace FROM namespace_quotas") == []

@@ -6,6 +6,7 @@ from fleet.ledger.apply import apply
 from fleet.ledger.checks import observed_domains
 from fleet.ledger.plan import Plan, Postponed
 from fleet.ledger.records import instances, operations
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import Admitted
 from fleet.model.capacity.resources import Amounts
 from fleet.model.request import InstanceRequest, Reason
@@ -107,18 +108,18 @@ def test_even_a_forced_fork_is_refused(db, ctx):
     set_quota(db, instances=1)
 
     for force in (False, True):
-        assert refused(fork(ctx, source.uuid, fork_setup.body(), force=force)).code == EXCEEDED
+        assert refused(fork(ctx, source.uuid, fork_setup.body(), force=force, by=FLEET)).code == EXCEEDED
 
 
 def test_quota_below_the_use_stops_only_that_growth(db, ctx):
     uuid = created(ctx, SIZE, cpus=4, external=True).uuid
     assert len(set_quota(db, cpus=1, memory_mb=128, licence=2).warnings) == 1
 
-    resize_instance(ctx, uuid, {"cpus": 3, "memory_mb": 128}, resources={"licence": 2})
+    resize_instance(ctx, uuid, {"cpus": 3, "memory_mb": 128}, resources={"licence": 2}, by=FLEET)
 
     assert [used(db, name) for name in ("cpus", "memory_mb", "licence")] == [3, 128, 2]
-    assert refused(resize_instance(ctx, uuid, {"cpus": 4})).code == EXCEEDED
-    assert refused(resize_instance(ctx, uuid, {}, resources={"licence": 3})).code == EXCEEDED
+    assert refused(resize_instance(ctx, uuid, {"cpus": 4}, by=FLEET)).code == EXCEEDED
+    assert refused(resize_instance(ctx, uuid, {}, resources={"licence": 3}, by=FLEET)).code == EXCEEDED
 
 
 @pytest.mark.parametrize("reason", [Reason.MIGRATE, Reason.EVACUATE])
@@ -238,7 +239,7 @@ def test_failed_create_counts_as_an_instance_while_it_holds_an_address(db):
     assert (refusal.code, used(db, "instances"), used(db, "cpus")) == (EXCEEDED, 2, 0)
     dry_run = explain(ctx, NAMESPACE, InstanceRequest(cpus=1, memory_mb=64, **PROD))
     assert dry_run.charged_to["refuses"] == {"code": EXCEEDED, "detail": refusal.detail}
-    deleting = delete_instance(ctx, first.uuid, None)
+    deleting = delete_instance(ctx, first.uuid, None, by=FLEET)
     assert refused(create(ctx, PROD)).code == EXCEEDED
     assert settle(db, operations.lease(db, deleting.operation_id, "worker", 60))
     created(ctx, PROD)

@@ -9,6 +9,7 @@ import pytest
 from fleet.ledger.apply import apply
 from fleet.ledger.capacity import charges
 from fleet.ledger.quotas import quota_counters, quota_limits
+from fleet.model.access.actor import FLEET
 from tests.servers import wait_until
 from tests.support.databases.row_locks import lock_wait_seen
 from tests.support.ledger import fleet_setup
@@ -75,7 +76,9 @@ def test_new_quota_counts_a_change_that_did_not_know_of_it(maria):
     with ThreadPoolExecutor(1) as pool:
 
         def set_meanwhile():
-            setting.append(pool.submit(quota_limits.put, maria, fleet_setup.NAMESPACE, lambda _present: {"cpus": 2}))
+            setting.append(
+                pool.submit(quota_limits.put, maria, fleet_setup.NAMESPACE, lambda _present: {"cpus": 2}, by=FLEET)
+            )
             wait_until(lambda: setting[0].done() or lock_wait_seen(maria), seconds=30, what="the quota is written")
 
         with fleet_setup.interrupted(set_meanwhile):

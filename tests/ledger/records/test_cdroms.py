@@ -8,6 +8,7 @@ from fleet.ledger.apply import apply
 from fleet.ledger.plan import Outdated, Plan, Written
 from fleet.ledger.records import cdroms, images, instances
 from fleet.ledger.records.instances import InstanceChange
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict
 from fleet.model.image import ImageFormat
 from tests.support.databases.row_locks import Other, open_transaction
@@ -41,11 +42,11 @@ def test_iso_is_in_use_until_its_instance_is_deleted(db):
     ctx, made = guest(db, cdroms=["", "installer"])
 
     with pytest.raises(Conflict, match=rf"in a drive of \S+/box; .*cdrom eject {made.uuid} --drive 2"):
-        images.remove(db, "installer")
+        images.remove(db, "installer", by=FLEET)
     assert images.in_drives(db, made.uuid) == (None, images.get(db, "installer"))
 
     remove(ctx, made)
-    assert images.remove(db, "installer") == added
+    assert images.remove(db, "installer", by=FLEET) == added
     assert images.delete_unused(db) == 1
 
 
@@ -55,11 +56,11 @@ def test_hold_of_an_insert_ends_with_its_operation(db):
     assert apply(db, [holding(made, added)]) == [Written()]
     assert images.in_drives(db, made.uuid) == ()
     with pytest.raises(Conflict):
-        images.remove(db, "installer")
+        images.remove(db, "installer", by=FLEET)
 
     set_state(ctx, made, "running")
 
-    assert images.remove(db, "installer") == added
+    assert images.remove(db, "installer", by=FLEET) == added
     assert apply(db, [holding(made, added)]) == [Outdated("cdrom")]
 
 
@@ -73,7 +74,7 @@ def test_change_of_a_drive_frees_the_cdrom_before(db):
         apply(db, [Plan(changes=(InstanceChange(uuid=made.uuid, cdroms=names),), cdroms=(loaded,))])
 
         assert list(instances.get(db, made.uuid).cdroms) == names
-        assert images.remove(db, freed)
+        assert images.remove(db, freed, by=FLEET)
     assert instances.get(db, made.uuid).virtual_hardware.tablet
 
 
@@ -93,7 +94,7 @@ def test_removal_waits_for_an_uncommitted_use_and_is_refused(maria, mariadb_ledg
 
     with open_transaction(maria) as conn:
         cdroms.HOLD.run(conn, instance_uuid=made.uuid, drive=1, operation_uuid="", image_id=added.id)
-        removal = Other(mariadb_ledger_url, partial(images.remove, name="installer"))
+        removal = Other(mariadb_ledger_url, partial(images.remove, name="installer", by=FLEET))
         removal.stands(maria)
 
     with pytest.raises(Conflict):

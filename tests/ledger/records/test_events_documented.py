@@ -44,6 +44,7 @@ from fleet.ledger.records.history import usage
 from fleet.ledger.records.instances import InstanceChange
 from fleet.ledger.records.snapshots.disk_snapshots import keep_for
 from fleet.measure.oom_kills import OomKills
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import Admitted
 from fleet.model.capacity.resources import Amounts
 from fleet.model.config.cluster_config import ClusterConfig
@@ -267,7 +268,7 @@ def claimed(db: Database, ctx: Context) -> None:
 def released(db: Database, ctx: Context, monkeypatch: pytest.MonkeyPatch) -> None:
     made = created(ctx)
     settled(db, made)
-    deleting = delete_instance(ctx, made.uuid, None).operation_id
+    deleting = delete_instance(ctx, made.uuid, None, by=FLEET).operation_id
     assert deleting is not None
     leased = operations.lease(db, deleting, "worker", 60)
     assert leased is not None
@@ -299,11 +300,11 @@ def unanswered(db: Database, ctx: Context) -> None:
 
 def drained(db: Database, ctx: Context) -> None:
     node(db, ctx, "drained", {"patch": "due"})
-    drain.step(ctx, drain.start(ctx, drain.preview(ctx, "drained")))
-    maintenance.start(ctx, labels={"patch": "due"}, stop_unmovable=True)
+    drain.step(ctx, drain.start(ctx, drain.preview(ctx, "drained"), by=FLEET))
+    maintenance.start(ctx, labels={"patch": "due"}, stop_unmovable=True, by=FLEET)
     execute(db, "UPDATE maintenance_nodes SET state = 'left_out'")
-    maintenance.proceed(ctx, "drained")
-    maintenance.cancel(ctx)
+    maintenance.proceed(ctx, "drained", by=FLEET)
+    maintenance.cancel(ctx, by=FLEET)
 
 
 def evacuated(db: Database, ctx: Context, folder: Path) -> None:
@@ -312,7 +313,7 @@ def evacuated(db: Database, ctx: Context, folder: Path) -> None:
     worker = worker_of(ctx, drivers.__getitem__)
     for name in drivers:
         node(db, ctx, name, {"pair": "evacuation"})
-        node_registry.update(db, name, {"backend": "simulated"})
+        node_registry.update(db, name, {"backend": "simulated"}, by=FLEET)
     moves, stays = (created(ctx, {"placement": {"node": "fenced", "labels": {"pair": "evacuation"}}}) for _ in range(2))
     carry_out(worker, stays.operation_id)
     execute(db, f"UPDATE instances SET state = 'stopped', error = 'QEMU did not start' WHERE uuid = '{stays.uuid}'")
@@ -387,18 +388,18 @@ def forked_and_slept(db: Database, ctx: Context, folder: Path) -> None:
     watcher.poll()
     carry_out(worker, operations.unfinished(db, made.uuid)[0].uuid)
     larger = fork_request(source).model_copy(update={"disk_gb": source.disk_gb + 1})  # as behind a cancelled resize
-    carry_out(worker, fork(ctx, made.uuid, larger, force=True).operation_id)
-    carry_out(worker, change_power(ctx, made.uuid, None, OperationKind.START).operation_id)
+    carry_out(worker, fork(ctx, made.uuid, larger, force=True, by=FLEET).operation_id)
+    carry_out(worker, change_power(ctx, made.uuid, None, OperationKind.START, by=FLEET).operation_id)
     finish_operations(db, worker, made.uuid)
     (domain,) = (domain for domain in hypervisor.domains() if domain.uuid == made.uuid)
     hypervisor.put(replace(domain, state=DomainState.CRASHED))
-    change_power(ctx, made.uuid, None, OperationKind.REBOOT)
+    change_power(ctx, made.uuid, None, OperationKind.REBOOT, by=FLEET)
     finish_operations(db, worker, made.uuid)
     awake = created(ctx)
     carry_out(worker, awake.operation_id)
-    adding = change_disk(ctx, awake.uuid, None, AddDisk(Disk("data", 1)))
-    copy = fork(ctx, awake.uuid, fork_request(instances.get(db, awake.uuid)), force=True)
-    cancel(ctx, operations.get(db, adding.operation_id))
+    adding = change_disk(ctx, awake.uuid, None, AddDisk(Disk("data", 1)), by=FLEET)
+    copy = fork(ctx, awake.uuid, fork_request(instances.get(db, awake.uuid)), force=True, by=FLEET)
+    cancel(ctx, operations.get(db, adding.operation_id), by=FLEET)
     carry_out(worker, copy.operation_id)
 
 
@@ -412,9 +413,9 @@ def resized(db: Database, ctx: Context, folder: Path) -> None:
     made = created(ctx, {"max_cpus": 2, "placement": {"node": "good"}})
     carry_out(worker, made.operation_id)
     for cpus in (2, 3):
-        carry_out(worker, resize_instance(ctx, made.uuid, {"cpus": cpus}).operation_id)
-    carry_out(worker, change_power(ctx, made.uuid, None, OperationKind.STOP).operation_id)
-    cancel(ctx, operations.get(db, resize_instance(ctx, made.uuid, {"cpus": 1}).operation_id))
+        carry_out(worker, resize_instance(ctx, made.uuid, {"cpus": cpus}, by=FLEET).operation_id)
+    carry_out(worker, change_power(ctx, made.uuid, None, OperationKind.STOP, by=FLEET).operation_id)
+    cancel(ctx, operations.get(db, resize_instance(ctx, made.uuid, {"cpus": 1}, by=FLEET).operation_id), by=FLEET)
     hypervisor = SimulatedHypervisor(folder / "resized.json")
     hypervisor.resize(made.uuid, hypervisor.sizes(made.uuid).current._replace(memory_mb=128))
     GuestWatcher(NodeScope(ctx.database, ctx), "good", hypervisor).poll()
@@ -426,7 +427,7 @@ def disks_changed(db: Database, ctx: Context, folder: Path) -> None:
     made = created(ctx, {"placement": {"node": "good"}})
     carry_out(worker, made.operation_id)
     for wanted in (AddDisk(Disk("a", 1)), UpdateDisk("a", 2), UpdateDisk("a", snapshot=False), RemoveDisk("a")):
-        change_disk(ctx, made.uuid, None, wanted)
+        change_disk(ctx, made.uuid, None, wanted, by=FLEET)
         finish_operations(db, worker, made.uuid)
 
     fleet_setup.applied(db, disk_charges.plan_for(db, instances.get(db, made.uuid), [Disk("b", 1)], ["b"]))
@@ -438,8 +439,8 @@ def disks_changed(db: Database, ctx: Context, folder: Path) -> None:
     finish_operations(db, worker, made.uuid)
 
     with patch.object(SimulatedHypervisor, "add_disk", return_value=False):  # it always has a port
-        carry_out(worker, change_disk(ctx, made.uuid, None, AddDisk(Disk("c", 1))).operation_id)
-    carry_out(worker, delete_instance(ctx, made.uuid, None).operation_id)
+        carry_out(worker, change_disk(ctx, made.uuid, None, AddDisk(Disk("c", 1)), by=FLEET).operation_id)
+    carry_out(worker, delete_instance(ctx, made.uuid, None, by=FLEET).operation_id)
 
 
 def disk_moved(db: Database, ctx: Context, folder: Path) -> None:
@@ -451,18 +452,18 @@ def disk_moved(db: Database, ctx: Context, folder: Path) -> None:
     made = created(ctx, {"placement": {"node": "moving"}, "disk_gb": 1})
     carry_out(worker, made.operation_id)
     with patch.object(SimulatedHypervisor, "discard_spare", return_value="/aside"):  # it never has a spare
-        carry_out(worker, move_disk(ctx, made.uuid, None, "root", "fast").operation_id)
+        carry_out(worker, move_disk(ctx, made.uuid, None, "root", "fast", by=FLEET).operation_id)
 
     in_doubt = {"disk": "root", "from_pool": "fast", "to_pool": "default", "phase": "switching"}
     lost = InstanceChange(
         uuid=made.uuid, states={InstanceState.RUNNING}, to_state=InstanceState.LOST, disk_move=in_doubt
     )
     fleet_setup.applied(db, Plan(changes=(lost,)))
-    assume_current(ctx, made.uuid, "root", "fast")
+    assume_current(ctx, made.uuid, "root", "fast", by=FLEET)
     fenced_move = InstanceChange(uuid=made.uuid, disk_move={**in_doubt, "fenced_in_switch": True})
     fleet_setup.applied(db, Plan(changes=(fenced_move,)))
     disk_switches.decide(ctx, "moving", [made.uuid])
-    delete_instance(ctx, made.uuid, None)
+    delete_instance(ctx, made.uuid, None, by=FLEET)
     finish_operations(db, worker, made.uuid)
 
 
@@ -526,13 +527,13 @@ def equipped(db: Database, folder: Path) -> None:
     (domain,) = worker.hypervisor_of("left").domains()
     worker.hypervisor_of("left").put(replace(domain, hardware=replace(domain.hardware, cores=((2,),))))
     Comparison(worker.control, worker.hypervisor_of, list).compare([source])
-    change_power(ctx, uuid, None, OperationKind.STOP)
+    change_power(ctx, uuid, None, OperationKind.STOP, by=FLEET)
     finish_operations(db, worker, uuid)
     offer("right", 1)
-    moving = migrate_instance(ctx, instances.get(db, uuid), replaces_devices=True)
-    finish_migration.finish(ctx, operations.get(db, moving.operation_id), 5)
+    moving = migrate_instance(ctx, instances.get(db, uuid), replaces_devices=True, by=FLEET)
+    finish_migration.finish(ctx, operations.get(db, moving.operation_id), 5, by=FLEET)
     offer("right", 2)
-    change_power(ctx, uuid, None, OperationKind.START)
+    change_power(ctx, uuid, None, OperationKind.START, by=FLEET)
     fleet_setup.execute(db, f"UPDATE instances SET guest = JSON_OBJECT('machine', 'pc-q35-9.2') WHERE uuid = '{uuid}'")
     with patch.object(type(worker.hypervisor_of("right")), "guest", return_value=GuestInfo(machine="pc-q35-7.2")):
         finish_operations(db, worker, uuid)
@@ -546,7 +547,7 @@ def variables_renewed(db: Database, ctx: Context, folder: Path) -> None:
     uuid = created(ctx, placement={"node": "with-uefi"}, virtual_hardware={"firmware": "uefi"}).uuid
     finish_operations(db, worker, uuid)
     update(ctx, uuid, reset_variables=True)
-    change_power(ctx, uuid, None, OperationKind.REBOOT)
+    change_power(ctx, uuid, None, OperationKind.REBOOT, by=FLEET)
     finish_operations(db, worker, uuid)
 
 
@@ -580,19 +581,19 @@ def halted(db: Database, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         GuestWatcher(control, "good", hypervisor).poll()
         for start in operations.unfinished(db, made.uuid):
             carry_out(worker, start.uuid)
-    carry_out(worker, delete_instance(ctx, made.uuid, None).operation_id)
+    carry_out(worker, delete_instance(ctx, made.uuid, None, by=FLEET).operation_id)
     fleet_setup.execute(db, "UPDATE nodes SET worker = NULL WHERE name = 'good'")
 
 
 def recreated(ctx: Context, worker: WorkerContext) -> None:
     made = created(ctx, {"name": "returns", "disk_gb": 1, "placement": {"node": "good"}})
     carry_out(worker, made.operation_id)
-    carry_out(worker, take_snapshot(ctx, made.uuid, None, "last").operation_id)
-    carry_out(worker, delete_instance(ctx, made.uuid, None).operation_id)
+    carry_out(worker, take_snapshot(ctx, made.uuid, None, "last", by=FLEET).operation_id)
+    carry_out(worker, delete_instance(ctx, made.uuid, None, by=FLEET).operation_id)
     snapshot = catalogue.find(ctx.database, "last", None)
-    back = recreate(ctx, snapshot, is_admin=True).created
+    back = recreate(ctx, snapshot, is_admin=True, by=FLEET).created
     carry_out(worker, back.operation_id)
-    carry_out(worker, delete_instance(ctx, back.uuid, None).operation_id)
+    carry_out(worker, delete_instance(ctx, back.uuid, None, by=FLEET).operation_id)
     catalogue.delete(ctx, snapshot, by="system/admin")
 
 
@@ -607,16 +608,16 @@ def backed_up(db: Database, folder: Path) -> None:
     made = created(ctx, {"disk_gb": 1, "snapshot_every_seconds": 86_400, "placement": {"node": "good"}})
     carry_out(worker, made.operation_id)
     for name in ("deleted", "lost"):
-        carry_out(worker, take_snapshot(ctx, made.uuid, None, name).operation_id)
-    carry_out(worker, change_power(ctx, made.uuid, None, OperationKind.STOP).operation_id)
-    carry_out(worker, restore_instance(ctx, made.uuid, None, "deleted").operation_id)
+        carry_out(worker, take_snapshot(ctx, made.uuid, None, name, by=FLEET).operation_id)
+    carry_out(worker, change_power(ctx, made.uuid, None, OperationKind.STOP, by=FLEET).operation_id)
+    carry_out(worker, restore_instance(ctx, made.uuid, None, "deleted", by=FLEET).operation_id)
 
     hypervisor.resize(made.uuid, hypervisor.sizes(made.uuid).current._replace(disk_gb=2))
     (good,) = [one for one in observed_domains.nodes(db) if one.name == "good"]
     found = domain_differences.differences(db, good, lambda: measured_domains(hypervisor))
-    domain_corrections.record_disk_size(NodeScope(db), next(one for one in found if one.uuid == made.uuid))
+    domain_corrections.record_disk_size(NodeScope(db), next(one for one in found if one.uuid == made.uuid), by=FLEET)
     hypervisor.add_disk(made.uuid, Disk("found", 1))
-    domain_corrections.follow_disks(NodeScope(db), good, measured_domains(hypervisor)[0])
+    domain_corrections.follow_disks(NodeScope(db), good, measured_domains(hypervisor)[0], by=FLEET)
 
     source = catalogue.find(db, "lost", None)
     for _ in ("damaged", "repaired"):
@@ -634,7 +635,7 @@ def backed_up(db: Database, folder: Path) -> None:
         store.upload_path(begun.uuid, "disk", full.sha256).write_bytes(file.read())
     catalogue.delete(ctx, imports.complete(ctx, begun, by="system/admin"), by="system/admin")
 
-    cluster_config.store(db, "SNAPSHOT_GB_MAX", "0")
+    cluster_config.store(db, "SNAPSHOT_GB_MAX", "0", by=FLEET)
     fleet_setup.execute(db, "UPDATE snapshot_schedules SET attempt_at = 0")
     snapshot_schedule.start_due(context(db))
 
@@ -642,7 +643,7 @@ def backed_up(db: Database, folder: Path) -> None:
     fleet_setup.execute(db, "DELETE FROM disk_snapshots WHERE name = 'deleted'")
     list(rebuild(db, store, "system/admin", dry_run=False))
     catalogue.delete(ctx, catalogue.find(db, "deleted", None), by="system/admin")
-    carry_out(worker, delete_instance(ctx, made.uuid, None).operation_id)
+    carry_out(worker, delete_instance(ctx, made.uuid, None, by=FLEET).operation_id)
 
 
 def revived(db: Database, folder: Path) -> None:
@@ -652,10 +653,10 @@ def revived(db: Database, folder: Path) -> None:
     made = created(ctx, {"placement": {"node": "good"}})
     carry_out(worker, made.operation_id)
     hypervisor.delete(made.uuid)
-    (begun,) = revival.revive_guests(ctx, revival.Order(uuids=[made.uuid], rebuild=True))
+    (begun,) = revival.revive_guests(ctx, revival.Order(uuids=[made.uuid], rebuild=True, by=FLEET))
     assert begun.operation_id, begun
     carry_out(worker, begun.operation_id)
-    carry_out(worker, delete_instance(ctx, made.uuid, None).operation_id)
+    carry_out(worker, delete_instance(ctx, made.uuid, None, by=FLEET).operation_id)
 
 
 def outdated(db: Database, ctx: Context, folder: Path) -> None:
@@ -666,9 +667,9 @@ def outdated(db: Database, ctx: Context, folder: Path) -> None:
     carry_out(worker, made.operation_id)
     [domain] = hypervisor.domains()
     hypervisor.put(replace(domain, protected=True, revision=now_us(db)))
-    carry_out(worker, delete_instance(ctx, made.uuid, None).operation_id)
+    carry_out(worker, delete_instance(ctx, made.uuid, None, by=FLEET).operation_id)
     update(ctx, made.uuid, protected=False)
-    carry_out(worker, delete_instance(ctx, made.uuid, None).operation_id)
+    carry_out(worker, delete_instance(ctx, made.uuid, None, by=FLEET).operation_id)
 
 
 def left_over(db: Database, folder: Path) -> None:
@@ -705,7 +706,7 @@ def pressed(db: Database) -> None:
     for age_seconds, stalled in ((20, 0.5), (10, 0.5), (0, 0.0)):
         sample = SampleIn("pressed", {"pressure_memory": stalled}, Decimal(age_seconds))
         samples.publish(db, [sample], ClusterConfig(pressure_seconds=5))
-    samples.set_scheduling(db, "pressed", "cordoned")
+    samples.set_scheduling(db, "pressed", "cordoned", by=FLEET)
 
 
 def everything(db: Database, ctx: Context, lines: io.StringIO) -> Seen:

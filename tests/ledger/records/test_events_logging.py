@@ -12,6 +12,7 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch
 from fleet.ledger.records import events
+from fleet.model.access.actor import FLEET
 from fleet.telemetry import configure_logging
 from tests.support.databases.error_injection import Injector, error, lost
 from tests.support.databases.row_locks import open_transaction
@@ -58,7 +59,7 @@ def test_line_has_message_level_and_payload(db: Database, log: io.StringIO) -> N
 
 def test_payload_keys_that_clash_with_log_fields_get_prefix(db: Database, log: io.StringIO) -> None:
     payload = {"event": 1, "level": 2, "message": "m", "exc_info": 3, "token": "secret", "object_id": "other"}
-    db.unit(lambda conn: events.record(conn, "node", "n", "odd", payload))
+    db.unit(lambda conn: events.record(conn, "node", "n", "odd", payload, by=FLEET))
 
     (line,) = lines(log)
     assert (line["event"], line["level"], line["object_id"], line["message"]) == ("odd", "info", "n", "m")
@@ -69,9 +70,9 @@ def test_payload_keys_that_clash_with_log_fields_get_prefix(db: Database, log: i
 def test_batch_events_are_logged_in_order(db: Database, log: io.StringIO) -> None:
     def work(conn: Connection) -> None:
         batch = Batch(conn)
-        events.record(batch, "instance", "i", "first", {})
+        events.record(batch, "instance", "i", "first", {}, by=FLEET)
         batch.send()
-        events.record(conn, "instance", "i", "second", {})
+        events.record(conn, "instance", "i", "second", {}, by=FLEET)
 
     db.unit(work)
 
@@ -85,7 +86,7 @@ def test_rolled_back_event_is_not_logged(db: Database, log: io.StringIO) -> None
 
     with pytest.raises(LookupError):
         db.unit(work)
-    db.unit(lambda conn: events.record(conn, "node", "n", "something else", {}))
+    db.unit(lambda conn: events.record(conn, "node", "n", "something else", {}, by=FLEET))
 
     assert [line["event"] for line in lines(log)] == ["something else"]
 
@@ -160,7 +161,7 @@ def test_log_write_failure_rolls_nothing_back(db: Database, monkeypatch: pytest.
 def test_events_below_log_level_are_stored_but_not_logged(db: Database, log: io.StringIO) -> None:
     configure_logging("error", "json", stream=log)
     db.unit(happened)
-    db.unit(lambda conn: events.record(conn, "node", "n", "worse", {}, "error"))
+    db.unit(lambda conn: events.record(conn, "node", "n", "worse", {}, "error", by=FLEET))
 
     assert [line["event"] for line in lines(log)] == ["worse"]
     assert len(events.listing(db, "node", "n")) == 2
@@ -176,7 +177,7 @@ def test_event_written_outside_unit_is_not_logged_by_next_unit(db: Database, log
     db.unit(happened)
     with open_transaction(db) as conn:
         happened(conn)
-    db.unit(lambda conn: events.record(conn, "node", "n", "the next", {}))
+    db.unit(lambda conn: events.record(conn, "node", "n", "the next", {}, by=FLEET))
 
     assert [line["event"] for line in lines(log)] == ["something happened", "the next"]
 

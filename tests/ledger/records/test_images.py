@@ -8,6 +8,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.records import images
 from fleet.ledger.records.requests.idempotency import Keyed
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict
 from fleet.model.image import Image, ImageFile, ImageFormat
 from tests.support.ledger.fleet_setup import events_of
@@ -51,27 +52,27 @@ def test_image_is_found_by_name_and_id_with_all_its_fields(db: Database) -> None
 
 def test_listing_is_paged_by_name(db: Database) -> None:
     for number, name in enumerate(("c", "a", "b")):
-        images.add(db, image(number, name))
+        images.add(db, image(number, name), by=FLEET)
 
     assert [one.name for one in images.listing(db, 2)] == ["a", "b"]
     assert [one.name for one in images.listing(db, 2, "b")] == ["c"]
 
 
 def test_second_image_of_name_is_refused_until_first_is_removed(db: Database) -> None:
-    images.add(db, image(1, "tiny"))
+    images.add(db, image(1, "tiny"), by=FLEET)
     with pytest.raises(Conflict, match="tiny is there already"):
-        images.add(db, image(2, "tiny"))
+        images.add(db, image(2, "tiny"), by=FLEET)
 
-    assert images.remove(db, "tiny") is not None
-    assert images.add(db, image(2, "tiny")).id == IDS[2]
-    assert images.remove(db, "absent") is None
+    assert images.remove(db, "tiny", by=FLEET) is not None
+    assert images.add(db, image(2, "tiny"), by=FLEET).id == IDS[2]
+    assert images.remove(db, "absent", by=FLEET) is None
 
 
 def test_removed_image_stays_while_instance_boots_from_it(db: Database) -> None:
-    images.add(db, image(1, "tiny", initrd=True))
-    images.add(db, image(2, "by-url", url="https://host/disk.qcow2"))
+    images.add(db, image(1, "tiny", initrd=True), by=FLEET)
+    images.add(db, image(2, "by-url", url="https://host/disk.qcow2"), by=FLEET)
     boot_from(db, IDS[1], "stopped")
-    images.remove(db, "tiny")
+    images.remove(db, "tiny", by=FLEET)
 
     assert images.delete_unused(db) == 0
     assert images.get(db, "tiny") is None
@@ -88,7 +89,9 @@ def test_removed_image_stays_while_instance_boots_from_it(db: Database) -> None:
 def test_stored_response_returns_same_image(db: Database) -> None:
     from fleet.ledger.records.requests import idempotency
 
-    made = images.add(db, image(1, "tiny", initrd=True), Keyed(namespace="system", key="k", digest="d", status=201))
+    made = images.add(
+        db, image(1, "tiny", initrd=True), Keyed(namespace="system", key="k", digest="d", status=201), by=FLEET
+    )
 
     kept = idempotency.find(db, "system", "k")
     assert kept is not None

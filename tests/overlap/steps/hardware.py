@@ -1,5 +1,6 @@
 """Dedicated cores, huge pages and devices."""
 
+from fleet.model.access.actor import FLEET
 from fleet.model.request import InstanceRequest
 from fleet.services.operations.changes.resize_requests import resize_instance
 from fleet.services.operations.creation.create import create_instance
@@ -14,7 +15,7 @@ def create_with(world, name, kind, sleepy=""):
     require(name not in world.uuids)
     options = {**hardware.REQUESTS[kind], "sleep_after_idle_seconds": 1 if sleepy else 0}
     request = InstanceRequest(name=name, cpus=1, memory_mb=512, disk_gb=3, **options)
-    world.uuids[name] = placed(create_instance(world.ctx, TENANTS[0], request)).uuid
+    world.uuids[name] = placed(create_instance(world.ctx, TENANTS[0], request, by=FLEET)).uuid
 
 
 @step(0, choices.stopped_guests, one_of(*hardware.REFITS))
@@ -26,7 +27,7 @@ def refit(world, name, *changes):
         "huge_pages_mb": amounts.pop("huge_pages_mb", None),
         "resources": {hardware.DEVICE: amounts.pop(hardware.DEVICE)} if hardware.DEVICE in amounts else {},
     }
-    placed(resize_instance(world.ctx, instance_named(world, name).uuid, amounts, **options))
+    placed(resize_instance(world.ctx, instance_named(world, name).uuid, amounts, by=FLEET, **options))
 
 
 @step(0, choices.switched_off_nodes, one_of("smt", "no-smt", "renumbered", "fewer-pages"))

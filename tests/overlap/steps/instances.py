@@ -1,6 +1,7 @@
 """Users' commands for instances."""
 
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from fleet.model.instances.update import InstanceUpdate
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import InstanceRequest
@@ -47,7 +48,7 @@ def create(world, name, cpus="1", option=""):
     request = InstanceRequest(
         name=name, cpus=int(cpus), memory_mb=512, disk_gb=3, custom_resources=resources, **options.get(option, {})
     )
-    world.uuids[name] = placed(create_instance(world.ctx, tenant, request)).uuid
+    world.uuids[name] = placed(create_instance(world.ctx, tenant, request, by=FLEET)).uuid
 
 
 @step(3, choices.new_names, one_of(*neighbours.KINDS))
@@ -55,7 +56,7 @@ def neighbour(world, name, kind):
     """Create an instance that has a tag, avoids that tag, or both."""
     require(name not in world.uuids)
     request = InstanceRequest(name=name, cpus=1, memory_mb=512, disk_gb=3, **neighbours.KINDS[kind])
-    world.uuids[name] = placed(create_instance(world.ctx, TENANTS[0], request)).uuid
+    world.uuids[name] = placed(create_instance(world.ctx, TENANTS[0], request, by=FLEET)).uuid
 
 
 @step(1, choices.new_names, one_of("1", "1", "2"))
@@ -63,7 +64,7 @@ def create_surviving(world, name, cpus):
     """A create under `SURVIVE=node`. The key is set only for this step, because these few vCPUs would admit little."""
 
     def configure(value):
-        cluster_config.store(world.db, "SURVIVE", value)
+        cluster_config.store(world.db, "SURVIVE", value, by=FLEET)
         world.ctx.configuration.forget()
 
     def stranded():
@@ -85,7 +86,7 @@ def create_surviving(world, name, cpus):
 @step(1.5, choices.instances)
 def delete(world, name):
     instance = instance_named(world, name)
-    accepted = delete_instance(world.ctx, instance.uuid, instance.namespace)
+    accepted = delete_instance(world.ctx, instance.uuid, instance.namespace, by=FLEET)
     world.losses.delete(instance, accepted.operation_id)
 
 
@@ -93,7 +94,7 @@ def delete(world, name):
 def power(world, name, action):
     instance = instance_named(world, name)
     kind = OperationKind(action.removeprefix("force-"))
-    change_power(world.ctx, instance.uuid, instance.namespace, kind, force=action.startswith("force-"))
+    change_power(world.ctx, instance.uuid, instance.namespace, kind, force=action.startswith("force-"), by=FLEET)
 
 
 @step(2, choices.instances, one_of("tag", "untag", "apart", "pin", "unpin", "protect", "unprotect", "rename"))
@@ -109,7 +110,7 @@ def update(world, name, change):
         "protect": {"protected": True},
         "unprotect": {"protected": False},
     }
-    placed(update_instance(world.ctx, instance.uuid, instance.namespace, InstanceUpdate(**bodies[change])))
+    placed(update_instance(world.ctx, instance.uuid, instance.namespace, InstanceUpdate(**bodies[change]), by=FLEET))
     if change == "protect":
         world.losses.protected.add(instance.uuid)
     elif change == "unprotect":
@@ -121,14 +122,14 @@ def resize(world, name, change):
     dimension, amount = change.split("=")
     instance = instance_named(world, name)
     resources = {"licence": int(amount)} if dimension == "cpus" and instance.custom_resources else {}
-    placed(resize_instance(world.ctx, instance.uuid, {dimension: int(amount)}, resources=resources))
+    placed(resize_instance(world.ctx, instance.uuid, {dimension: int(amount)}, resources=resources, by=FLEET))
 
 
 @step(1.5, choices.guests, choices.new_names, one_of("", "", "force"))
 def fork(world, source, name, force=""):
     require(name not in world.uuids)
     instance = instance_named(world, source)
-    created = fork_instance(world.ctx, instance.uuid, fork_request(instance, name), force=bool(force))
+    created = fork_instance(world.ctx, instance.uuid, fork_request(instance, name), force=bool(force), by=FLEET)
     world.uuids[name] = placed(created).uuid
     world.losses.copy(instance.uuid, created.uuid, created.operation_id)
     if force:
@@ -137,10 +138,14 @@ def fork(world, source, name, force=""):
 
 @step(5, choices.migrations)
 def migrate(world, name, destination=None):
-    placed(migrate_instance(world.ctx, instance_named(world, name), destination, replaces_devices=True))
+    placed(migrate_instance(world.ctx, instance_named(world, name), destination, replaces_devices=True, by=FLEET))
 
 
 @step(0, choices.guests, one_of("lan", "dmz", "lan,dmz", "dmz,lan"))
 def networks(world, name, names):
     instance = instance_named(world, name)
-    placed(update_instance(world.ctx, instance.uuid, instance.namespace, InstanceUpdate(networks=names.split(","))))
+    placed(
+        update_instance(
+            world.ctx, instance.uuid, instance.namespace, InstanceUpdate(networks=names.split(",")), by=FLEET
+        )
+    )

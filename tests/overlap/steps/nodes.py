@@ -1,6 +1,7 @@
 """What workers, hosts and guests do, and how they fail."""
 
 from fleet.agent.watches.panic_watch import PanicWatch
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import DomainState, PauseReason, StopCause
 from fleet.model.instances.update import InstanceUpdate
 from fleet.services.operations.changes.update import update_instance
@@ -119,7 +120,7 @@ def halt(world, name, how):
 @step(1, choices.instances, one_of("on-failure", "on-failure", "no"))
 def restart_policy(world, name, policy):
     instance = instance_named(world, name)
-    placed(update_instance(world.ctx, instance.uuid, instance.namespace, InstanceUpdate(restart=policy)))
+    placed(update_instance(world.ctx, instance.uuid, instance.namespace, InstanceUpdate(restart=policy), by=FLEET))
 
 
 @step(2, choices.working_nodes)

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 from fleet.ledger.claims import claim_views
 from fleet.ledger.records import instances
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.resources import Amounts
 from fleet.model.domains.domain import DomainState
 from fleet.model.domains.domain_spec import DomainSpec
@@ -192,7 +193,7 @@ def adopt(world, name, domain):
     guest = Guest(spec=spec, live=shape, defined=shape, state=DomainState.RUNNING, stopped_by=None, owned=False)
     node.host.guests[spec.uuid] = guest
     world.invariants.excuse(spec.uuid)
-    world.uuids[domain] = adopt_domain(world.ctx, name, domain, namespace=TENANTS[0]).uuid
+    world.uuids[domain] = adopt_domain(world.ctx, name, domain, namespace=TENANTS[0], by=FLEET).uuid
 
 
 @step(0, one_of("0", "1", "2"))

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 from fleet.disk_stream.sums import BLOCK_BYTES
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from fleet.model.instances.update import InstanceUpdate
 from fleet.model.request import InstanceRequest
 from fleet.services.disk_snapshots import catalogue, verification
@@ -29,11 +30,11 @@ def snapshot(world, name, how=""):
     if how == "stopped":
         power(world, name, "stop")
     if how != "scheduled":
-        requested = take_snapshot(world.ctx, instance.uuid, instance.namespace, None)
+        requested = take_snapshot(world.ctx, instance.uuid, instance.namespace, None, by=FLEET)
         world.losses.copy(instance.uuid, requested.uuid, requested.operation_id)
         return
     schedule = InstanceUpdate(snapshot_every_seconds=60, snapshot_keep=1)
-    placed(update_instance(world.ctx, instance.uuid, instance.namespace, schedule))
+    placed(update_instance(world.ctx, instance.uuid, instance.namespace, schedule, by=FLEET))
     world.wait(60)
     snapshot_schedule.start_due(world.ctx)
 
@@ -42,7 +43,9 @@ def snapshot(world, name, how=""):
 def restore(world, name, source, *disks):
     instance = instance_named(world, name)
     found = snapshot_named(world, source)
-    accepted = placed(restore_instance(world.ctx, instance.uuid, instance.namespace, found.name, disks=disks or None))
+    accepted = placed(
+        restore_instance(world.ctx, instance.uuid, instance.namespace, found.name, disks=disks or None, by=FLEET)
+    )
     world.invariants.contents.asked_for[accepted.operation_id] = found.uuid
     world.invariants.contents.named_disks[accepted.operation_id] = disks
     world.losses.restore(instance, accepted.operation_id, found, disks)
@@ -58,7 +61,7 @@ def create_from(world, name, source):
     require(name not in world.uuids)
     found = snapshot_named(world, source)
     request = InstanceRequest(name=name, cpus=1, memory_mb=512, snapshot=found.name)
-    world.uuids[name] = placed(create_instance(world.ctx, found.namespace, request)).uuid
+    world.uuids[name] = placed(create_instance(world.ctx, found.namespace, request, by=FLEET)).uuid
     world.invariants.contents.asked_for[world.uuids[name]] = found.uuid
 
 
@@ -67,7 +70,7 @@ def recreate(world, name, source):
     """The steps find an instance by its name, so it gets a new one. No name then stands in the way of a twin."""
     require(name not in world.uuids)
     found = snapshot_named(world, source)
-    world.uuids[name] = placed(recreating.recreate(world.ctx, found, name=name, is_admin=True)).created.uuid
+    world.uuids[name] = placed(recreating.recreate(world.ctx, found, name=name, is_admin=True, by=FLEET)).created.uuid
     world.invariants.contents.asked_for[world.uuids[name]] = found.uuid
 
 
@@ -82,7 +85,7 @@ def delete_snapshot(world, source):
 @step(0, one_of("0", "0", "unlimited"))
 def limit_snapshots(world, size_gb):
     """With a limit of 0, each open snapshot fails."""
-    cluster_config.store(world.db, "SNAPSHOT_GB_MAX", size_gb)
+    cluster_config.store(world.db, "SNAPSHOT_GB_MAX", size_gb, by=FLEET)
     world.ctx.configuration.forget()
 
 

@@ -5,6 +5,7 @@ from contextlib import suppress
 from functools import wraps
 
 from fleet.ledger.nodes import fencings
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import DomainState, StopCause
 from fleet.model.errors import Conflict, DatabaseUnavailable, FleetError
 from fleet.model.fencing.fencing import FenceAction
@@ -229,7 +230,9 @@ def planned_reboot(machine: Machine, _seconds: int) -> None:
         return
     try:
         others = site.machines.keys() - {machine.name}
-        maintenance.start(ctx, exclude=others, ignore_reserve=site.control_hosts == list(site.machines.values()))
+        maintenance.start(
+            ctx, exclude=others, ignore_reserve=site.control_hosts == list(site.machines.values()), by=FLEET
+        )
     except FleetError:
         return
     site.note(f"a maintenance of {machine.name} begins")

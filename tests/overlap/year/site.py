@@ -20,6 +20,7 @@ from fleet.ledger.backup import history
 from fleet.ledger.db import galera_epoch, replication
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.measure.oom_kills import OomKills
+from fleet.model.access.actor import FLEET
 from fleet.model.conditions.condition import Severity
 from fleet.model.conditions.notification import NotifyTarget
 from fleet.model.fencing.fence_devices import parse_devices
@@ -108,7 +109,7 @@ class Site:
         self._cleanup.enter_context(replaced_everywhere(self._stand_ins()))
         self._cleanup.callback(self.scheduler.close)
         for key, value in CHECKLIST.items():
-            cluster_config.store(self.db, key, value)
+            cluster_config.store(self.db, key, value, by=FLEET)
         self.api = self._context(self.settings_of(self.control_hosts[0]))
         for machine in self.machines.values():
             node, _is_new = nodes.register(self.db, nodes.NodeBody(name=machine.name, backend="libvirt"), None, ADMIN)
@@ -123,7 +124,7 @@ class Site:
         rules = {"tags": {"db": "yes"}, "affinity": {"require_without_tag": ["db=yes"]}} if is_replica else {}
         request = InstanceRequest(name=name, cpus=1, memory_mb=GUEST_MEMORY_MB, disk_gb=3, networks=[NETWORK], **rules)
         self.api.views.refresh()
-        instance = create_instance(self.api, TENANTS[0], request)
+        instance = create_instance(self.api, TENANTS[0], request, by=FLEET)
         self.guests[instance.uuid] = name
         if is_replica:
             self.replicas.append(instance.uuid)

@@ -9,6 +9,7 @@ from fleet.ledger.plan import Plan
 from fleet.ledger.records import instances
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.instances import InstanceChange
+from fleet.model.access.actor import FLEET
 from fleet.model.rate_limits import RateLimits
 from fleet.model.request import InstanceRequest
 from fleet.services.access.authentication import Caller
@@ -80,7 +81,7 @@ def test_tenant_can_neither_raise_nor_escape_a_ceiling(ctx, db, admin, tenant):
         assert admin.patch(path, json={"disk_iops": iops}).json()["disk_iops"] == iops
         fork = tenant.post(f"{path}/fork", json={"name": f"fork-{iops}"})
         assert limits_at(tenant, fork.headers["Location"]) == (100, 7, 10)
-    for created in create_batch(ctx, [WaitingCreate("shop", InstanceRequest(**SIZE))] * 2):
+    for created in create_batch(ctx, [WaitingCreate("shop", InstanceRequest(**SIZE), by=FLEET)] * 2):
         assert RateLimits.of(instances.get(db, created.uuid).request) == (100, 0, 10)
     assert limits_at(tenant, CEILINGS) == (100, 0, 10)
     assert tenant.get("/auth/namespaces/system/ceilings").status_code == 404

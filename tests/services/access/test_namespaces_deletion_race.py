@@ -11,6 +11,7 @@ from fleet import bootstrap
 from fleet.config import load_settings
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import namespaces
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.request import InstanceRequest
 from fleet.services.base.context import Context
@@ -29,14 +30,14 @@ def _race(db: Database, ctx: Context, name: str) -> tuple[bool, bool]:
     def create() -> bool:
         start.wait(10)
         try:
-            return isinstance(create_instance(ctx, name, InstanceRequest(cpus=1, memory_mb=64)), Created)
+            return isinstance(create_instance(ctx, name, InstanceRequest(cpus=1, memory_mb=64), by=FLEET), Created)
         except NotFound:
             return False
 
     def delete() -> bool:
         start.wait(10)
         try:
-            return namespaces.delete(db, name)
+            return namespaces.delete(db, name, by=FLEET)
         except Conflict:
             return False
 
@@ -48,11 +49,11 @@ def _race(db: Database, ctx: Context, name: str) -> tuple[bool, bool]:
 def test_create_in_deleted_namespace_leaves_nothing(db: Database) -> None:
     fleet_setup.node(db, cpus=8, cpu_max_per_instance=8, memory_mb=65536, disk_gb=1000)
     namespaces.ensure(db, "gone")
-    namespaces.delete(db, "gone")
+    namespaces.delete(db, "gone", by=FLEET)
     ctx = bootstrap.with_parts(load_settings(None, {}), db, lambda _wake: None, {})
 
     with pytest.raises(NotFound):
-        create_instance(ctx, "gone", InstanceRequest(cpus=1, memory_mb=64))
+        create_instance(ctx, "gone", InstanceRequest(cpus=1, memory_mb=64), by=FLEET)
 
     assert instance_counts(db) == {}
     fleet_setup.assert_exact(db)

@@ -7,6 +7,7 @@ import pytest
 
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.records import images
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain_spec import DomainSpec
 from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.image import Firmware, Image, ImageFile, ImageFormat
@@ -44,7 +45,9 @@ def created(monkeypatch: pytest.MonkeyPatch) -> list[DomainSpec]:
 
 def add_image(site: Outage, sha256: str = SHA256, **fields: Any) -> Image:
     usual = {"name": "debian", "format": ImageFormat.QCOW2, "arch": "amd64", "min_disk_gb": 1}
-    return images.add(site.db, Image(id=site.context.new_uuid(), file=ImageFile(sha256, 1), **(usual | fields)))
+    return images.add(
+        site.db, Image(id=site.context.new_uuid(), file=ImageFile(sha256, 1), **(usual | fields)), by=FLEET
+    )
 
 
 def rebuilt_guest(site: Outage, **marks: Any) -> dict[str, Any]:
@@ -136,7 +139,7 @@ def test_image_that_is_added_after_the_rebuild_is_linked_by_the_next(site: Outag
     uuid = rebuilt_guest(site, image_sha256=SHA256)["uuid"]
     add_image(site, sha256="b" * 64)
     assert results() == ["unchanged"]
-    images.remove(site.db, "debian")
+    images.remove(site.db, "debian", by=FLEET)
     image = add_image(site)
     assert results(dry_run=True) == ["would restore"]
     assert site.instance(uuid).image_id is None

@@ -6,6 +6,7 @@ import pytest
 
 from fleet.ledger.backup import loading
 from fleet.ledger.nodes import surveys
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import DomainState
 from fleet.model.lifecycle import OperationKind
 from fleet.model.nodes.abilities import Abilities
@@ -42,7 +43,7 @@ def rebuild(rig):
 @pytest.mark.parametrize("discards", [True, False])
 def test_repeated_migration_keeps_guest_on_destination(rig, discards):
     guest = running(rig)
-    migrate_instance(rig.context, rig.instance(guest.uuid), "n2")
+    migrate_instance(rig.context, rig.instance(guest.uuid), "n2", by=FLEET)
     rig.driver("n1").delete(put(rig, "n2", guest).uuid)
 
     if discards:
@@ -57,7 +58,7 @@ def test_only_deletes_continue(rig):
     evacuated, doomed, created = running(rig), running(rig), rig.create(**ON_N1)
     execute(rig.db, "UPDATE instances SET state = 'lost', lost_from = 'running' WHERE uuid = :id", id=evacuated.uuid)
     rig.driver("n1").stop(put(rig, "n2", evacuated).uuid, force=True)
-    delete_instance(rig.context, doomed.uuid, None)
+    delete_instance(rig.context, doomed.uuid, None, by=FLEET)
     put(rig, "n2", replace(foreign("redirected"), uuid=created.uuid, owned=True))
 
     assert {row["ended"] for row in discard_open_work(rig.db, "ann")} == {"state lost", "create operation"}
@@ -78,7 +79,7 @@ def test_old_copy_does_not_start_after_a_load_by_hand(rig):
     loading.stamp(rig.db)
     execute(rig.db, "UPDATE summaries SET updated_at = 1, content = JSON_OBJECT('table_created_at_us', 0)")
 
-    start = change_power(rig.context, guest.uuid, None, OperationKind.START).operation_id
+    start = change_power(rig.context, guest.uuid, None, OperationKind.START, by=FLEET).operation_id
     assert rig.carry_out(start) == WorkResult.WAITS
     survey.advance(rig.context)
     execute(rig.db, "UPDATE operations SET next_attempt_at = 0")

@@ -17,6 +17,7 @@ from fleet.cli.app import run
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records import events, operations
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import Domain, DomainState
 from fleet.model.errors import Conflict, InvalidRequest, NotFound
 from fleet.model.operations.operation import DELETE_DISKS, KEEP_DISKS
@@ -74,7 +75,7 @@ def test_create_in_doubt_stays_charged_until_node_responds(rig: Rig, *, exists: 
     compare(rig)
     assert ledger_state(rig, made.uuid) == ("error", "n1", 1)
     second = InstanceRequest.model_validate({"cpus": 1, "memory_mb": 512, "disk_gb": 600, **ON_N1})
-    assert isinstance(create_instance(rig.context, "system", second), Refusal)
+    assert isinstance(create_instance(rig.context, "system", second, by=FLEET), Refusal)
 
     rig.set_faults("n1", {})
     if exists:
@@ -83,7 +84,7 @@ def test_create_in_doubt_stays_charged_until_node_responds(rig: Rig, *, exists: 
 
     assert ledger_state(rig, made.uuid) == (("running", "n1", 1) if exists else ("error", "n1", 0))
     assert all(settled_at for _, settled_at in rig.charges(made.uuid))
-    assert isinstance(create_instance(rig.context, "system", second), Refusal) is exists
+    assert isinstance(create_instance(rig.context, "system", second, by=FLEET), Refusal) is exists
 
 
 def test_domain_of_a_pending_instance_is_only_reported(rig: Rig) -> None:
@@ -128,7 +129,7 @@ def test_disk_size_that_is_unreported_or_being_changed_is_no_difference(rig: Rig
     node_id = rig.instance(domain.uuid).node_id
     assert rig.as_node("n1").call(compare_domains, node_id, [replace(domain, disk_gb=1, real_disk_gb=None)]) == {}
 
-    resize_instance(rig.context, domain.uuid, {"disk_gb": 3})
+    resize_instance(rig.context, domain.uuid, {"disk_gb": 3}, by=FLEET)
     compare(rig)
     assert (rig.instance(domain.uuid).disk_gb, reported(rig)) == (3, [0, 0])
 
@@ -177,7 +178,7 @@ def test_token_takes_no_instance_of_another_node_but_recovers_its_own(rig: Rig) 
     assert ledger_state(rig, domain.uuid)[::2] == ("lost", 0)
     assert DIFFERS not in [event.message for event in events.listing(rig.db, "instance", domain.uuid)]
 
-    node_registry.register(rig.db, NodeIn(name="n1", declared={"backend": "simulated"}))
+    node_registry.register(rig.db, NodeIn(name="n1", declared={"backend": "simulated"}), by=FLEET)
     compare_with_token(rig, "n1")
     rig.publish()
     assert ledger_state(rig, domain.uuid) == ("stopped", "n1", 1)
@@ -263,14 +264,14 @@ def test_comparisons_repeat_and_silent_node_does_not_stop_others(rig: Rig, monke
 def test_invalid_adoptions_change_nothing(rig: Rig) -> None:
     domain = put(rig, "n1", foreign("Old Wiki"))
     with pytest.raises(InvalidRequest, match="cannot name an instance"):
-        adopt(rig.context, "n1", "Old Wiki")
+        adopt(rig.context, "n1", "Old Wiki", by=FLEET)
     for node, namespace in (("n2", None), ("n9", None), ("n1", "absent")):
         with pytest.raises(NotFound):
-            adopt(rig.context, node, domain.uuid, name="wiki", namespace=namespace)
+            adopt(rig.context, node, domain.uuid, name="wiki", namespace=namespace, by=FLEET)
     assert (rig.driver("n1").domains(), rig.charges(domain.uuid)) == ([domain], [])
-    adopt(rig.context, "n1", "Old Wiki", name="wiki")
+    adopt(rig.context, "n1", "Old Wiki", name="wiki", by=FLEET)
     with pytest.raises(Conflict, match="already the instance wiki"):
-        adopt(rig.context, "n1", "Old Wiki", name="other")
+        adopt(rig.context, "n1", "Old Wiki", name="other", by=FLEET)
     assert ledger_state(rig, domain.uuid) == ("running", "n1", 1)
 
 
@@ -289,9 +290,9 @@ def test_rebuild_prefers_running_copy_and_skips_ambiguous_domain(rig: Rig) -> No
 
 
 def test_rebuild_finds_the_resized_custom_resources_in_the_domain(rig: Rig) -> None:
-    node_registry.update(rig.db, "n1", {"custom_resources": {"licence": 3}})
+    node_registry.update(rig.db, "n1", {"custom_resources": {"licence": 3}}, by=FLEET)
     uuid = running(rig, custom_resources={"licence": 1}, shutdown_seconds=900).uuid
-    rig.carry_out(resize_instance(rig.context, uuid, {}, resources={"licence": 2}).operation_id)
+    rig.carry_out(resize_instance(rig.context, uuid, {}, resources={"licence": 2}, by=FLEET).operation_id)
     (domain,) = rig.driver("n1").domains()
     unknown = put(rig, "n2", replace(foreign("db"), owned=True, request=domain.request))
 
@@ -304,7 +305,7 @@ def test_rebuild_finds_the_resized_custom_resources_in_the_domain(rig: Rig) -> N
 
 def test_lost_node_releases_charges_and_guests_recover_on_return(rig: Rig) -> None:
     guest, doomed, creating = running(rig), running(rig), rig.create(**ON_N1)
-    deleting = delete_instance(rig.context, doomed.uuid, None)
+    deleting = delete_instance(rig.context, doomed.uuid, None, by=FLEET)
     assert operations.lease(rig.db, creating.operation_id, "dead", 600)
 
     lost_node.give_up(rig.context, "n1", ADMIN)
@@ -316,9 +317,13 @@ def test_lost_node_releases_charges_and_guests_recover_on_return(rig: Rig) -> No
         ("lost", 0),
     ]
     assert {rig.operation(uuid).state for uuid in (creating.operation_id, deleting.operation_id)} == {"cancelled"}
-    assert delete_instance(rig.context, creating.uuid, None).state == rig.instance(creating.uuid).state == "deleted"
+    assert (
+        delete_instance(rig.context, creating.uuid, None, by=FLEET).state
+        == rig.instance(creating.uuid).state
+        == "deleted"
+    )
 
-    node_registry.register(rig.db, NodeIn(name="n1", declared={"backend": "simulated"}))
+    node_registry.register(rig.db, NodeIn(name="n1", declared={"backend": "simulated"}), by=FLEET)
     compare(rig)
     rig.publish()
     assert (ledger_state(rig, guest.uuid), reported(rig)) == (("running", "n1", 1), [1, 0])
@@ -332,7 +337,7 @@ def test_running_worker_compares_node_that_is_registered_again(rig: Rig, monkeyp
             stop.set()
         else:
             lost_node.give_up(rig.context, "n1", ADMIN)
-            node_registry.register(rig.db, NodeIn(name="n1", declared={"backend": "simulated"}))
+            node_registry.register(rig.db, NodeIn(name="n1", declared={"backend": "simulated"}), by=FLEET)
         pauses.append(seconds)
 
     monkeypatch.setattr(stop, "wait", pause)
@@ -353,9 +358,9 @@ def test_migrating_guest_survives_if_it_is_not_on_lost_node(rig: Rig, lost: str,
 
 def test_delete_that_waited_on_lost_node_goes_to_guest(rig: Rig) -> None:
     move = migrating(rig, 2)
-    delete_instance(rig.context, move.uuid, None)
+    delete_instance(rig.context, move.uuid, None, by=FLEET)
     lost_node.give_up(rig.context, "n1", ADMIN)
-    rig.carry_out(delete_instance(rig.context, move.uuid, None).operation_id)
+    rig.carry_out(delete_instance(rig.context, move.uuid, None, by=FLEET).operation_id)
     assert (ledger_state(rig, move.uuid), rig.homes(move.uuid)) == (("deleted", "n2", 0), [])
 
 

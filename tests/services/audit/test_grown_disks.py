@@ -3,6 +3,7 @@
 import pytest
 
 from fleet.ledger.capacity import charges
+from fleet.model.access.actor import FLEET
 from fleet.model.disks import ROOT, Disk
 from fleet.services.operations.snapshots.restore import restore_instance
 from fleet.services.operations.snapshots.snapshot import take_snapshot
@@ -23,7 +24,7 @@ def test_snapshot_has_the_whole_disks_and_the_ledger_charges_them(site: Outage) 
     driver.grow_disk(uuid, ROOT, 2)
     driver.grow_disk(uuid, "data", 3)
 
-    requested = take_snapshot(site.context, uuid, None, None)
+    requested = take_snapshot(site.context, uuid, None, None, by=FLEET)
 
     assert site.carry_out(requested.operation_id) == "retry"
     site.work()
@@ -40,7 +41,7 @@ def test_size_beyond_the_pool_is_left_to_the_admin(site: Outage, name: str) -> N
     uuid = PoolFiles(site).create(Disk("data", 1, "fast"))
     site.driver("n1").grow_disk(uuid, name, 10_000)
 
-    requested = take_snapshot(site.context, uuid, None, None)
+    requested = take_snapshot(site.context, uuid, None, None, by=FLEET)
 
     assert site.carry_out(requested.operation_id) == "failed"
     assert f"--correct-size {uuid}" in site.operation(requested.operation_id).error
@@ -52,8 +53,8 @@ def test_sizes_stay_for_a_restore_that_has_planned_with_them(site: Outage) -> No
     stop(site, uuid)
     earlier = taken(site, uuid)
     site.driver("n1").grow_disk(uuid, "data", 2)
-    requested = take_snapshot(site.context, uuid, None, None)
-    restore_instance(site.context, uuid, None, earlier.uuid)
+    requested = take_snapshot(site.context, uuid, None, None, by=FLEET)
+    restore_instance(site.context, uuid, None, earlier.uuid, by=FLEET)
 
     assert site.carry_out(requested.operation_id) == "failed"
     assert "a restore waits with its former size" in site.operation(requested.operation_id).error

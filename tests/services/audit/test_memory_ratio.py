@@ -5,6 +5,7 @@ import pytest
 from fleet.ledger.nodes import samples
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.upgrades import activity, earlier_ratio
+from fleet.model.access.actor import FLEET
 from fleet.services.audit import memory_ratio
 from fleet.services.audit.upgrade import run_migration
 from tests.support.ledger.earlier_ratio import NODE_MB, run_revision, unconfigured_fleet
@@ -69,7 +70,7 @@ def test_evacuation_counts_on_nodes_that_are_away_during_the_upgrade(db, change)
 
 def test_evacuation_does_not_rely_on_a_cordoned_node(db):
     unconfigured_fleet(db, a=[HALF_MB], b=[HALF_MB + 1], spare=[])
-    samples.set_scheduling(db, "spare", "cordoned")
+    samples.set_scheduling(db, "spare", "cordoned", by=FLEET)
 
     assert upgraded_ratio(db) == "3.0"
 
@@ -80,7 +81,7 @@ def test_evacuation_does_not_rely_on_a_cordoned_node(db):
 )
 def test_claims_must_fit_beside_the_other_instances(db, claimed_mb, survive, ratio):
     unconfigured_fleet(db, a=[64], b=[])
-    cluster_config.store(db, "SURVIVE", survive)
+    cluster_config.store(db, "SURVIVE", survive, by=FLEET)
     claim(db, limit=(1, claimed_mb, 1), namespace="shop")
 
     assert upgraded_ratio(db) == ratio
@@ -88,7 +89,7 @@ def test_claims_must_fit_beside_the_other_instances(db, claimed_mb, survive, rat
 
 def test_ratio_that_the_operator_has_set_stays_although_the_fleet_fits(db):
     unconfigured_fleet(db, a=[64], b=[])
-    cluster_config.store(db, KEY, "3.0")
+    cluster_config.store(db, KEY, "3.0", by=FLEET)
 
     assert upgraded_ratio(db) == "3.0"
 

@@ -6,6 +6,7 @@ from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.snapshots import snapshot_policies
+from fleet.model.access.actor import FLEET
 from fleet.model.config.recovery_defaults import RecoveryBasis
 from fleet.model.request import InstanceRequest
 from fleet.model.snapshots.snapshot_policy import CLUSTER
@@ -76,11 +77,11 @@ def test_rebuild_switches_no_host_off_and_fills_no_store_unasked(site):
 def test_choices_of_the_operator_stay_also_through_a_second_rebuild(site):
     site.fill(1)
     lose_ledger(site)
-    cluster_config.store(site.db, "AUTO_EVACUATE", "true")
+    cluster_config.store(site.db, "AUTO_EVACUATE", "true", by=FLEET)
     snapshot_policies.change(site.db, CLUSTER, {"keep": 3}, by="")
 
     rebuild(site)
-    cluster_config.reset(site.db, "AUTO_RETURN")
+    cluster_config.reset(site.db, "AUTO_RETURN", by=FLEET)
     site.context.configuration.forget()
     (second,) = site.fill(1)
     for table, column in (("charges", "instance_uuid"), ("operations", "instance_uuid"), ("instances", "uuid")):
@@ -118,7 +119,7 @@ def test_policy_of_one_namespace_does_not_spread_to_the_others(site):
     site.fill(1)
     namespaces.ensure(site.db, "shop")
     request = InstanceRequest(name="web", cpus=1, memory_mb=512, disk_gb=1)
-    site.carry_out(create_instance(site.context, "shop", request).operation_id)
+    site.carry_out(create_instance(site.context, "shop", request, by=FLEET).operation_id)
     run_policy(site, "shop")
     lose_ledger(site)
 

@@ -8,6 +8,7 @@ from fleet.ledger.capacity import cluster
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_tokens, samples
 from fleet.ledger.records.access import namespace_keys, namespaces, suspensions
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Unauthenticated
 from fleet.services.access.admin_key import ensure_admin_key
 from fleet.services.access.revocation_keeper import WEEK_US
@@ -27,7 +28,7 @@ REVOCATIONS = {
     "rotation": lambda site: site.rotate("leaked"),
     "rotation that ends a grace period": lambda site: (site.rotate("leaked", 600), site.rotate("leaked")),
     "chosen secret": lambda site: site.ring.rotate_to_chosen("leaked", "a chosen secret of enough length"),
-    "namespace": lambda site: namespaces.delete(site.db, "shop"),
+    "namespace": lambda site: namespaces.delete(site.db, "shop", by=FLEET),
 }
 
 
@@ -88,7 +89,7 @@ def test_tokens_that_were_revoked_replaced_or_removed_stay_void(site: KeySite) -
         register(db, name)
         node_tokens.store(db, name, f"hash of {name}", by="ann")
     backup = site.back_up()
-    samples.remove_node(db, "removed")
+    samples.remove_node(db, "removed", by=FLEET)
     node_tokens.store(db, "replaced", "new hash", by="ann")
     node_tokens.revoke(db, "revoked", by="ann")
     site.keeper.merge()

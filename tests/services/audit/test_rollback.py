@@ -12,6 +12,7 @@ from fleet.ledger.db import migrate
 from fleet.ledger.nodes import node_tokens
 from fleet.ledger.records.access import namespace_keys, namespaces
 from fleet.ledger.upgrades import spared
+from fleet.model.access.actor import FLEET
 from fleet.services.access.revocation_keeper import RevocationKeeper
 from fleet.services.audit import upgrade_archives
 from tests.support.ledger.fleet_setup import execute, rows
@@ -38,7 +39,7 @@ def interrupted_rollback(site, backup, module, name, replacement=interrupt):
 
 def test_repeat_loads_nothing_and_keeps_the_verdict(site):
     backup = site.upgrade()
-    namespaces.create(site.db, "later")
+    namespaces.create(site.db, "later", by=FLEET)
 
     first = site.roll_back(backup)
     assert (first["is_unchanged"], first["is_loaded_now"], first["needs_after_restore"]) == (False, True, True)
@@ -63,7 +64,7 @@ def test_load_that_was_cut_off_is_repeated_with_the_same_verdict(site, is_unchan
     before = site.contents()
     backup = site.upgrade()
     if not is_unchanged:
-        namespaces.create(site.db, "later")
+        namespaces.create(site.db, "later", by=FLEET)
     load = dump.load
     interrupted_rollback(site, backup, dump, "load", load_half)
 
@@ -85,7 +86,7 @@ def test_what_was_revoked_since_the_upgrade_stays_revoked(site):
     execute(db, "UPDATE nodes SET token_hash = 'leaked' WHERE name = :name", name=node)
     backup = site.upgrade()
     for key in (ordinary, read_only):
-        assert namespace_keys.delete_key(db, **key)
+        assert namespace_keys.delete_key(db, by=FLEET, **key)
     assert node_tokens.revoke(db, node, by="ann")
 
     site.roll_back(backup)
@@ -130,7 +131,7 @@ def test_restore_takes_the_records_of_other_hosts(site, tmp_path):
 @ON_MARIADB
 def test_saved_ledger_takes_the_rollback_back(site):
     backup = site.upgrade()
-    namespaces.create(site.db, "later")
+    namespaces.create(site.db, "later", by=FLEET)
 
     site.succeeds("load-backup", site.roll_back(backup)["saved"], "--daemons-stopped")
 
@@ -142,7 +143,7 @@ def test_saved_ledger_takes_the_rollback_back(site):
 def test_new_daemons_that_write_before_the_load_begins_change_the_verdict(site):
     backup = site.upgrade()
     interrupted_rollback(site, backup, upgrade_archives, "load")
-    namespaces.create(site.db, "later")
+    namespaces.create(site.db, "later", by=FLEET)
 
     assert site.ctl("check-rollback").code == 1
     assert not site.roll_back(backup)["is_unchanged"]

@@ -6,6 +6,7 @@ import pytest
 
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.snapshots import disk_snapshots
+from fleet.model.access.actor import FLEET
 from fleet.model.instances.stored_request import StoredRequest
 from fleet.services.audit.earlier_releases import MANIFEST_FORMATS, REQUEST_FIELDS
 from fleet.services.disk_snapshots.store import FORMAT_MAX, MANIFEST, Manifest
@@ -35,7 +36,7 @@ def test_each_change_is_listed_but_nothing_that_fleet_measures(site):
     execute(site.db, "UPDATE nodes SET heard_at = 7, updated_at = 7")
     execute(site.db, "UPDATE node_metrics SET sample_at = 7")
     execute(site.db, "UPDATE nodes SET scheduling = 'cordoned' WHERE name = 'sim-a'")
-    namespaces.create(site.db, "later")
+    namespaces.create(site.db, "later", by=FLEET)
     site.succeeds("set-config", "SNAPSHOT_RATE_MB", "77")
     before = site.contents()
 

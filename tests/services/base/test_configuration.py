@@ -6,6 +6,7 @@ from structlog.testing import capture_logs
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from fleet.services.base.configuration import Configuration, strategy_problem
 
 
@@ -14,7 +15,7 @@ def test_uninstalled_strategy_is_logged_once(db: Database) -> None:
     configuration = Configuration(db, lambda: clock[0])
     assert strategy_problem(configuration()) is None
     # `fleet ctl set-config` wrote this while the package was installed.
-    cluster_config.store(db, "PLACEMENT_STRATEGY", "by-rack")
+    cluster_config.store(db, "PLACEMENT_STRATEGY", "by-rack", by=FLEET)
 
     with capture_logs() as logs:
         for _ in range(3):

@@ -13,6 +13,7 @@ from fleet.ledger.checks import address_list
 from fleet.ledger.nodes import samples
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.task_state import maintenance_guests
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import DomainState
 from fleet.model.storage import storage_pools
 from fleet.model.storage.storage_pools import PoolSample
@@ -152,7 +153,7 @@ def on_an_instance(site: Outage, twice: Twice) -> None:
     twice.accepted("POST /instances", SMALL)
     site.work()
     old = put(site, "n2", replace(foreign("old"), state=DomainState.SHUT_OFF))
-    adopt(site.context, "n2", old.name)
+    adopt(site.context, "n2", old.name, by=FLEET)
     twice.planned(f"POST /instances/{old.uuid}/takeover", {"instance": {"name": "old", **SMALL}, "last_start": 0})
     site.work()
 
@@ -175,7 +176,7 @@ def on_snapshots(site: Outage, twice: Twice) -> None:
     twice.accepted("DELETE /snapshots/first")
     twice.accepted(f"POST /instances/{guest.uuid}/snapshots", {"name": "second"})
     site.work()
-    delete_instance(site.context, guest.uuid, None)
+    delete_instance(site.context, guest.uuid, None, by=FLEET)
     site.work()
     twice.planned("POST /instances/recreate", {"snapshot": "second"})
     site.work()
@@ -390,7 +391,7 @@ def test_rule_that_names_an_instance_is_a_warning(site: Outage, twice: Twice) ->
     body = {"placement_rules": [{**NEVER_BESIDE_DB, "tags": {"i1": ""}}], "dry_run": True}
 
     (warning,) = twice.client.patch(f"/instances/{web}", json=body).json()["warnings"]
-    delete_instance(site.context, other, None)
+    delete_instance(site.context, other, None, by=FLEET)
     site.work()
 
     assert warning.startswith("i1 is the name of an instance, but a constraint matches only tags")

@@ -7,6 +7,7 @@ import pytest
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.history import decisions as stored
+from fleet.model.access.actor import FLEET
 from fleet.model.request import InstanceRequest, parse_stored_request
 from fleet.placement.cluster_view import ClusterView
 from fleet.placement.formats.record import decode_mix, encode_decision
@@ -30,7 +31,7 @@ def with_refused_large_request(db: Database, **config: str):
     placement_setup.node(db, ctx, "wide", cpus=64, disk_gb=100)
     blocker = placement_setup.created(ctx, {"external": True, "placement": {"node": "tight"}})
     placement_setup.refused(placement_setup.create(ctx, LARGE))
-    delete_instance(ctx, blocker.uuid, None)
+    delete_instance(ctx, blocker.uuid, None, by=FLEET)
     return placement_setup.process(db)
 
 
@@ -61,7 +62,7 @@ def test_batch_explanation_and_export_see_mix(db: Database) -> None:
 
     assert explain.explain(ctx, fleet_setup.NAMESPACE, request).decision.ranked[0] == "wide"
     assert Shape(**LARGE) in dict(ctx.views.export().frame.mix)
-    results = create_batch(ctx, [WaitingCreate(fleet_setup.NAMESPACE, request)] * 3)
+    results = create_batch(ctx, [WaitingCreate(fleet_setup.NAMESPACE, request, by=FLEET)] * 3)
     assert [node_of(db, made.decision_id) for made in results] == ["wide"] * 3
     assert not decisions.replay_last(db, 100).differing
 

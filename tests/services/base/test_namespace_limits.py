@@ -3,6 +3,7 @@
 import pytest
 
 from fleet.ledger.records.access import namespaces
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import RateLimited
 from fleet.model.request import InstanceRequest
 from fleet.services.base import namespace_limits
@@ -28,15 +29,15 @@ def failed(rig, monkeypatch):
 
 def test_create_is_refused_until_a_failed_instance_is_deleted(rig, failed):
     with pytest.raises(RateLimited, match="3 instances in state error"):
-        create_instance(rig.context, "system", SMALL)
+        create_instance(rig.context, "system", SMALL, by=FLEET)
 
-    delete_instance(rig.context, failed[0], None)
+    delete_instance(rig.context, failed[0], None, by=FLEET)
 
-    assert isinstance(create_instance(rig.context, "system", SMALL), Created)
+    assert isinstance(create_instance(rig.context, "system", SMALL, by=FLEET), Created)
 
 
 def test_batch_refuses_only_that_namespace(rig, failed):
-    creates = [WaitingCreate(namespace, SMALL) for namespace in ("other", "system", "other")]
+    creates = [WaitingCreate(namespace, SMALL, by=FLEET) for namespace in ("other", "system", "other")]
 
     first, refused, last = create_batch(rig.context, creates)
 

@@ -8,6 +8,7 @@ import pytest
 from fleet.ledger.nodes import node_names, node_registry
 from fleet.ledger.nodes import view_rows as rows
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.supply import Need
 from fleet.model.hardware.gpu_inventory import GpuRequest
 from fleet.services.base import view_cache
@@ -62,7 +63,7 @@ def test_create_does_not_rely_on_unfinished_read(db, ctx, meanwhile, monkeypatch
     if "node" in placement:
         node(db, ctx, "new")
     else:
-        node_registry.update(db, "old", placement)
+        node_registry.update(db, "old", placement, by=FLEET)
     arrived_at = ctx.elapsed()
     earlier_request = replace(ctx, elapsed=lambda: arrived_at)
     placed = []
@@ -77,7 +78,7 @@ def test_create_does_not_rely_on_unfinished_read(db, ctx, meanwhile, monkeypatch
 def test_slow_read_does_not_undo_later_one(db, ctx, meanwhile, monkeypatch, slow_read):
     def change_and_read():
         monkeypatch.setattr(view_cache, "RELOAD_SECONDS", 3600)
-        node_registry.update(db, "old", {"labels": {"rack": "r1"}})
+        node_registry.update(db, "old", {"labels": {"rack": "r1"}}, by=FLEET)
         node(db, ctx, "new")
         fleet_setup.admitted(db, fleet_setup.ask(node_names.ids(db)["old"], cpus=5))
         fresh_frame(ctx)
@@ -136,7 +137,7 @@ def test_configuration_that_changes_during_read_is_read_again(db, meanwhile):
     configuration = Configuration(db, time.monotonic)
 
     def change():
-        cluster_config.store(db, "CLEANER_DELAY_SECONDS", "60")
+        cluster_config.store(db, "CLEANER_DELAY_SECONDS", "60", by=FLEET)
         configuration.forget()
 
     meanwhile(cluster_config, "load", change)

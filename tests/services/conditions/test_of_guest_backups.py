@@ -4,6 +4,7 @@ import pytest
 
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.snapshots import snapshot_policies
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict
 from fleet.model.instances.update import InstanceUpdate
 from fleet.model.snapshots.snapshot_policy import CLUSTER
@@ -56,23 +57,23 @@ def test_guests_are_one_condition_after_a_day(db, ctx, monkeypatch):
     assert condition.sentence.endswith(" and 2 more.")
 
     for row in rows(db, "SELECT uuid FROM instances"):
-        update_instance(ctx, row["uuid"], None, OFF)
+        update_instance(ctx, row["uuid"], None, OFF, by=FLEET)
     assert found(db) == {}
 
 
 def test_only_the_admin_takes_a_guest_out(db, ctx):
     uuid = running(ctx, SMALL | {"name": "web", "snapshot_policy": "off"}).uuid
     age(db)
-    update_instance(ctx, uuid, NAMESPACE, OFF)
-    update_instance(ctx, uuid, None, InstanceUpdate(snapshot_policy="off", dry_run=True))
-    update_instance(ctx, uuid, None, InstanceUpdate(notes="seen"))
+    update_instance(ctx, uuid, NAMESPACE, OFF, by=FLEET)
+    update_instance(ctx, uuid, None, InstanceUpdate(snapshot_policy="off", dry_run=True), by=FLEET)
+    update_instance(ctx, uuid, None, InstanceUpdate(notes="seen"), by=FLEET)
     assert list(found(db)) == ["guests_unsaved"]
 
-    update_instance(ctx, uuid, None, OFF)
+    update_instance(ctx, uuid, None, OFF, by=FLEET)
     assert found(db) == {}
 
-    update_instance(ctx, uuid, NAMESPACE, InstanceUpdate(snapshot_policy="on"))
-    update_instance(ctx, uuid, NAMESPACE, OFF)
+    update_instance(ctx, uuid, NAMESPACE, InstanceUpdate(snapshot_policy="on"), by=FLEET)
+    update_instance(ctx, uuid, NAMESPACE, OFF, by=FLEET)
     assert list(found(db)) == ["guests_unsaved"]
 
 

@@ -3,6 +3,7 @@
 import pytest
 
 from fleet.ledger.checks import observed_domains
+from fleet.model.access.actor import FLEET
 from fleet.model.lifecycle import OperationKind
 from fleet.services.audit import domain_corrections
 from fleet.services.conditions import of_guests
@@ -45,7 +46,7 @@ def test_gone_domains_of_a_node_are_one_condition_without_its_failed_create(site
     (node,) = observed_domains.nodes(site.db, [nodes.get(site.db, "n2").node_id])
     entries = observed_domains.entries(site.db, node.node_id, {})
     for one in created[:2]:
-        assert domain_corrections.record_absent(site.context, node, entries[one.uuid])
+        assert domain_corrections.record_absent(site.context, node, entries[one.uuid], by=FLEET)
 
     assert sentences(site) == {"guests_gone:n2": "Node n2 no longer has the guest of 2 instances: a, b."}
 
@@ -54,7 +55,7 @@ def test_start_is_named_after_ten_minutes_and_until_it_ends(site):
     uuid = running(site, "n2")
     site.stop(uuid)
     site.work()
-    change_power(site.context, uuid, None, OperationKind.START)
+    change_power(site.context, uuid, None, OperationKind.START, by=FLEET)
     assert sentences(site) == {}
 
     execute(site.db, "UPDATE operations SET created_at = created_at - 601000000")

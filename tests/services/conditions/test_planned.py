@@ -4,6 +4,7 @@ import pytest
 
 from fleet.ledger.nodes import maintenance_nodes, node_registry
 from fleet.ledger.records.snapshots import snapshot_schedules
+from fleet.model.access.actor import FLEET
 from fleet.model.nodes import pressure
 from fleet.model.nodes.node import Scheduling
 from fleet.services.tasks import maintenance
@@ -53,7 +54,7 @@ def test_maintenance_sends_nothing_for_what_it_does(site):
 
     site.dead -= {"n1"}
     site.publish("n1", storage="nfs", storage_offline="not mounted yet", network_problem="no carrier yet")
-    maintenance.done(site.context, "n1")
+    maintenance.done(site.context, "n1", by=FLEET)
     assert {"pool_offline:default@nfs", "network_broken:n1"} <= planned_ids(site.watch())
 
     press(site, "n2", is_over=True)
@@ -84,7 +85,7 @@ def test_guests_that_it_moves_off_their_pin_or_beside_a_sibling_send_nothing(sit
         site.watch()
     assert n1(site).state == "ready"
     assert site.instance(pinned.uuid).node != "n1"
-    maintenance.done(site.context, "n1")
+    maintenance.done(site.context, "n1", by=FLEET)
     site.publish(storage="nfs")
     for _ in range(8):
         advance(site, 1)
@@ -114,7 +115,7 @@ def test_trouble_elsewhere_is_sent_at_once_and_what_it_leaves_behind_after_its_e
     assert "node_under_pressure" not in during
     assert "rules_broken" not in during
 
-    maintenance.done(site.context, "n1")
+    maintenance.done(site.context, "n1", by=FLEET)
     site.publish("n1", storage="nfs")
     advance(site)
     site.watch()
@@ -129,13 +130,13 @@ def test_cancelled_maintenance_names_its_closed_node_and_excuses_nothing_else(si
     press(site, "n2")
     assert {"node_under_pressure:n2", "cannot_lose_host:database"} <= planned_ids(site.watch())
 
-    maintenance.cancel(site.context)
+    maintenance.cancel(site.context, by=FLEET)
 
     found = site.watch()
     assert planned_ids(found) == set()
     assert "`fleet maintenance done n1`" in found["node_cordoned:n1"].next_step
     assert "node_cordoned:n1" in site.messages()[-1]
-    maintenance.done(site.context, "n1")
+    maintenance.done(site.context, "n1", by=FLEET)
     site.publish("n1", storage="nfs")
     advance(site)
     assert "node_cordoned:n1" not in site.watch()
@@ -146,7 +147,7 @@ def test_skipped_node_is_a_warning_until_an_operator_decides(site):
     start_n1(site, settle_seconds=0)
     advance(site)
 
-    maintenance.skip(site.context, "n1")
+    maintenance.skip(site.context, "n1", by=FLEET)
 
     cordon = site.watch()["node_cordoned:n1"]
     assert (cordon.severity, "`fleet node uncordon n1`" in cordon.next_step) == ("warning", True)

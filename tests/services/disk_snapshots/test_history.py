@@ -3,6 +3,7 @@
 import pytest
 
 from fleet.ledger.checks import retention
+from fleet.model.access.actor import FLEET
 from fleet.model.tasks.task import Move
 from fleet.services.audit.after_backup import discard_open_work
 from fleet.services.disk_snapshots import catalogue, history
@@ -35,7 +36,7 @@ def web(site: Outage) -> str:
 
 
 def begin_restore(site: Outage, uuid: str, name: str) -> str:
-    return restore_instance(site.context, uuid, None, name).operation_id or ""
+    return restore_instance(site.context, uuid, None, name, by=FLEET).operation_id or ""
 
 
 def restore(site: Outage, uuid: str, name: str) -> None:
@@ -101,7 +102,7 @@ def test_deleted_snapshots_leave_their_ancestors(site: Outage, web: str) -> None
 def test_new_instance_descends_from_its_snapshot(site: Outage, web: str) -> None:
     copy = running(site, "n1", snapshot="new", disk_gb=0)
     taken(site, web, "later")
-    site.carry_out(delete_instance(site.context, web, None).operation_id or "")
+    site.carry_out(delete_instance(site.context, web, None, by=FLEET).operation_id or "")
 
     assert "snapshot new of another instance" in foreseen(site, copy, restore=True).details["data_lost"]
     delete(site, "new")
@@ -138,7 +139,7 @@ def test_rebuilt_disk_has_no_history(site: Outage, web: str) -> None:
 def test_restore_that_leaves_the_disk_leaves_its_history(site: Outage, web: str) -> None:
     operation = begin_restore(site, web, "old")
     assert newest(site, web) == "new"
-    cancel(site.context, site.operation(operation))
+    cancel(site.context, site.operation(operation), by=FLEET)
     old = catalogue.find(site.db, "old", None)
     (store_of(site).folder / old.uuid / "disk.qcow2").write_bytes(bytes(old.size_bytes))
 

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from fleet.ledger.records.access import namespaces
+from fleet.model.access.actor import FLEET
 from fleet.model.access.rights import VIEWER
 from fleet.model.base.units import GIB
 from fleet.model.disks import Disk
@@ -75,7 +76,7 @@ def test_each_step_can_be_repeated_and_a_create_gets_all_disks(site: Outage, ten
     assert tenant.api.get("/snapshots/moved/disk?disk=data").content == tenant.content
     assert "it holds root, data" in tenant.api.get("/snapshots/moved/disk?disk=logs").text
 
-    created = create_instance(site.context, "ci", InstanceRequest(cpus=1, memory_mb=64, snapshot="moved"))
+    created = create_instance(site.context, "ci", InstanceRequest(cpus=1, memory_mb=64, snapshot="moved"), by=FLEET)
 
     assert site.carry_out(created.operation_id) == "done"
     instance = site.instance(created.uuid)
@@ -200,7 +201,7 @@ def test_repeated_upload_frees_the_space_of_the_finished_one(site: Outage, tenan
 
 def test_evacuation_offers_no_rebuild_of_an_imported_root_disk(site: Outage, tenant: Tenant) -> None:
     tenant.finish(tenant.begin()["uuid"])
-    created = create_instance(site.context, "ci", InstanceRequest(cpus=1, memory_mb=64, snapshot="moved"))
+    created = create_instance(site.context, "ci", InstanceRequest(cpus=1, memory_mb=64, snapshot="moved"), by=FLEET)
     site.carry_out(created.operation_id)
     node = site.instance(created.uuid).node
     site.kill(node)

@@ -11,6 +11,7 @@ import pytest
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict
 from fleet.model.request import InstanceRequest
 from fleet.services.disk_snapshots import catalogue
@@ -69,7 +70,7 @@ def copies(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 def instance_of(site: Outage, namespace: str) -> str:
     namespaces.ensure(site.db, namespace)
     request = InstanceRequest(name="web", cpus=1, memory_mb=128, disk_gb=1)
-    uuid = create_instance(site.context, namespace, request).uuid
+    uuid = create_instance(site.context, namespace, request, by=FLEET).uuid
     site.work()
     return uuid
 
@@ -116,7 +117,7 @@ def test_idle_namespaces_have_one_share_together(site: Outage, store: Store) -> 
 
 def test_share_can_be_turned_off(site: Outage, store: Store) -> None:
     store.holds = 5
-    cluster_config.store(site.db, "SNAPSHOT_SHARE_PERCENT", "100")
+    cluster_config.store(site.db, "SNAPSHOT_SHARE_PERCENT", "100", by=FLEET)
     site.context.configuration.forget()
 
     count, refusal = take_until_refused(site, instance_of(site, "hoarder"))
@@ -152,7 +153,7 @@ def test_schedule_repeats_a_copy_that_did_not_fit_only_when_it_might(
 def test_user_may_try_a_disk_that_has_shrunk_and_so_frees_its_schedule(site: Outage, store: Store) -> None:
     (uuid,) = site.fill(1, snapshot_every_seconds=3600)
     store.holds = 0.5
-    assert site.carry_out(take_snapshot(site.context, uuid, None, None).operation_id) == "failed"
+    assert site.carry_out(take_snapshot(site.context, uuid, None, None, by=FLEET).operation_id) == "failed"
     execute(site.db, "UPDATE snapshot_schedules SET needed_bytes = needed_bytes * 100")
     store.holds = 10
 

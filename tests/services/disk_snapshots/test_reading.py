@@ -11,6 +11,7 @@ import pytest
 from fleet.disk_stream.sums import BLOCK_BYTES
 from fleet.ledger.records import operations
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from fleet.model.base.units import GIB
 from fleet.model.errors import WorkerSilent
 from fleet.model.snapshots.disk_snapshot import DiskSnapshot
@@ -37,7 +38,7 @@ NEWEST = b"a" * BLOCK_BYTES + b"B" * BLOCK_BYTES + bytes(BLOCK_BYTES)
 
 
 def uncache_settings(site: Outage) -> None:
-    cluster_config.store(site.db, "SCHEDULER_CACHE_TIMEOUT", "0")
+    cluster_config.store(site.db, "SCHEDULER_CACHE_TIMEOUT", "0", by=FLEET)
     site.context.configuration.forget()
 
 
@@ -62,7 +63,7 @@ def start_of(site: Outage, uuid: str) -> bytes:
 
 def restoring(site: Outage, snapshot: DiskSnapshot, name: str = "increment") -> str:
     stop(site, snapshot.instance_uuid)
-    return restore_instance(site.context, snapshot.instance_uuid, None, name).operation_id
+    return restore_instance(site.context, snapshot.instance_uuid, None, name, by=FLEET).operation_id
 
 
 def test_restore_and_create_join_the_chain(site: Outage, increment: DiskSnapshot) -> None:

@@ -4,6 +4,7 @@ import pytest
 
 from fleet.ledger.backup import offsite
 from fleet.ledger.records.control_plane import leases
+from fleet.model.access.actor import FLEET
 from fleet.services.conditions import of_snapshots
 from fleet.services.disk_snapshots import remedies
 from fleet.services.disk_snapshots.verifier import Verifier
@@ -33,7 +34,7 @@ def test_advice_after_a_failed_restore_follows_what_is_known(site: Outage) -> No
     good = guest.take("good")
     bad = guest.take("bad")
     file_of(site, bad).write_bytes(bytes(bad.size_bytes))
-    assert site.carry_out(restore_instance(site.context, guest.uuid, None, bad.uuid).operation_id) == "failed"
+    assert site.carry_out(restore_instance(site.context, guest.uuid, None, bad.uuid, by=FLEET).operation_id) == "failed"
     assert "is being verified" in advice()
 
     Verifier(site.context).work_off()

@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from fleet.ledger.records.snapshots import hidden_snapshots, snapshot_holds
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict
 from fleet.model.snapshots import snapshot_chains
 from fleet.services.disk_snapshots import catalogue, chains
@@ -129,7 +130,7 @@ def test_large_store_is_listed_once_for_many_deletes(
 def test_failed_child_lets_its_parent_go(site: Outage, guest: Guest) -> None:
     parent = guest.take()
     site.set_faults("n1", {"failures": {"copy_out": {"probability": 1.0, "fault": "refused", "transient": False}}})
-    assert site.carry_out(take_snapshot(site.context, guest.uuid, None, None).operation_id) == "failed"
+    assert site.carry_out(take_snapshot(site.context, guest.uuid, None, None, by=FLEET).operation_id) == "failed"
 
     guest.delete(parent)
 
@@ -138,7 +139,7 @@ def test_failed_child_lets_its_parent_go(site: Outage, guest: Guest) -> None:
 
 def test_concurrent_deletes_spare_the_chain_that_is_being_read(site: Outage, guest: Guest) -> None:
     *older, read, newest = (guest.take() for _ in range(6))
-    operation_id = restore_instance(site.context, guest.uuid, None, read.uuid).operation_id
+    operation_id = restore_instance(site.context, guest.uuid, None, read.uuid, by=FLEET).operation_id
 
     with ThreadPoolExecutor(5) as pool:
         list(pool.map(guest.delete, [*older, newest]))

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from fleet.ledger.records import images
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict
 from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.services.audit.after_backup import discard_open_work
@@ -36,11 +37,11 @@ def test_hosts_with_separate_folders_both_refuse(site: Outage, tmp_path: Path) -
     stranger = with_settings(site.context, snapshots_path=str(tmp_path / "own"))
     for ctx in (stranger, site.context):
         with pytest.raises(Conflict, match="does not share SNAPSHOTS_PATH"):
-            take_snapshot(ctx, uuid, None, None)
+            take_snapshot(ctx, uuid, None, None, by=FLEET)
 
     execute(site.db, "UPDATE snapshot_hosts SET seen_at = 0")  # the others have stopped
     with pytest.raises(Conflict, match="has none of the latest snapshots"):
-        take_snapshot(stranger, uuid, None, None)
+        take_snapshot(stranger, uuid, None, None, by=FLEET)
     execute(site.db, "UPDATE snapshot_hosts SET seen_at = 0")
     taken(site, uuid)
 
@@ -55,7 +56,7 @@ def test_empty_database_gets_its_snapshots_and_their_kernel_back(site: Outage) -
         file=ImageFile("a" * 64, 1),
         initrd=ImageFile("b" * 64, 1),
     )
-    images.add(site.db, kernel)
+    images.add(site.db, kernel, by=FLEET)
     (uuid,) = site.fill(1, image="tiny")
     good = taken(site, uuid, "good")
     cut = taken(site, uuid, "cut")
@@ -76,7 +77,7 @@ def test_old_dump_loses_no_snapshot(site: Outage) -> None:
     (uuid,) = site.fill(1)
     kept = taken(site, uuid, "kept")
     gone = taken(site, uuid, "daily")
-    unfinished = take_snapshot(site.context, uuid, None, "unfinished")
+    unfinished = take_snapshot(site.context, uuid, None, "unfinished", by=FLEET)
     dump = {table: rows(site.db, f"SELECT * FROM {table}") for table in ("disk_snapshots", "operations")}
 
     site.carry_out(unfinished.operation_id)

@@ -8,6 +8,7 @@ import pytest
 
 from fleet.api.routers.node_calls import CALLS
 from fleet.ledger.records.task_state import tasks
+from fleet.model.access.actor import FLEET
 from fleet.services.disk_snapshots import sharing
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.services.operations.snapshots.snapshot import queue_snapshot
@@ -28,7 +29,7 @@ def site(tmp_path, mariadb_ledger_url, redis_url):
 
 def test_recovery_of_a_guest_with_snapshots_never_opens_the_store(site, monkeypatch):
     taken(site, site.guest)
-    queue_snapshot(site.context, site.guest)
+    queue_snapshot(site.context, site.guest, by=FLEET)
     site.silence("n1")
     opening = Mock(side_effect=OSError("the store is gone"))
     monkeypatch.setattr(DiskSnapshotStore, "__init__", opening)
@@ -48,7 +49,7 @@ def test_snapshots_give_their_workers_slots_back_while_the_store_hangs(site, mon
     monkeypatch.setattr(DiskSnapshotStore, "put_marker", hanging)
     try:
         for _ in range(2):
-            operation = queue_snapshot(site.context, site.guest).operation_id
+            operation = queue_snapshot(site.context, site.guest, by=FLEET).operation_id
             assert site.carry_out(operation) == "failed"
             assert "does not answer" in site.operation(operation).error
         assert hanging.call_count == 1

@@ -10,6 +10,7 @@ import pytest
 
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import cluster_config, leases
+from fleet.model.access.actor import FLEET
 from fleet.model.base.units import MIB
 from fleet.model.errors import Conflict, DatabaseUnavailable
 from fleet.services.access.authentication import Caller
@@ -174,7 +175,7 @@ def test_outage_of_the_ledger_does_not_begin_a_file_again(
 
 def test_reading_keeps_to_the_rate_and_to_the_lease(site: Outage, guest: Guest, read: list[Path]) -> None:
     snapshot = guest.take()
-    cluster_config.store(site.db, "SNAPSHOT_VERIFY_RATE_MB", "2")
+    cluster_config.store(site.db, "SNAPSHOT_VERIFY_RATE_MB", "2", by=FLEET)
     site.context.configuration.forget()
     pauses = []
     ctx = replace(site.context, elapsed=lambda: 0.0, sleep=pauses.append)

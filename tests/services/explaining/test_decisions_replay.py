@@ -11,6 +11,7 @@ import pytest
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records.history import decisions as stored
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import Admitted
 from fleet.model.request import PlacementRequest, Reason
 from fleet.placement.formats.record import encode_decision
@@ -66,9 +67,9 @@ def test_recorded_decisions_replay_bit_for_bit(maria: Database) -> None:
         if isinstance(outcome, Created):
             live.append(outcome.uuid)
         if len(live) > 40:
-            delete_instance(ctx, live.pop(draws.randrange(len(live))), None)
+            delete_instance(ctx, live.pop(draws.randrange(len(live))), None, by=FLEET)
         if at % RELABEL_EVERY == RELABEL_EVERY - 1:
-            node_registry.update(maria, f"n{at // RELABEL_EVERY:02}", {"labels": {"rack": "r9"}})
+            node_registry.update(maria, f"n{at // RELABEL_EVERY:02}", {"labels": {"rack": "r9"}}, by=FLEET)
     rows = [stored.get(maria, row["id"]) for row in fleet_setup.rows(maria, "SELECT id FROM decisions")]
 
     assert len(rows) == DECISIONS
@@ -165,5 +166,5 @@ def test_neighbours_are_updated_as_instances_move(db: Database) -> None:
     assert isinstance(fleet_setup.begin(db, move_of(db, made, row["id"], apart("db"))), Admitted)
     assert fleet_setup.arrive(db, made.uuid)
     assert seen() == [(to, None)]
-    delete_instance(ctx, made.uuid, None)
+    delete_instance(ctx, made.uuid, None, by=FLEET)
     assert seen() == []

@@ -7,6 +7,7 @@ import pytest
 from fleet.ledger.claims.claim_headroom import headroom_of
 from fleet.ledger.nodes import samples
 from fleet.ledger.records.history import decisions
+from fleet.model.access.actor import FLEET
 from fleet.model.hardware.hardware import HardwareOffer
 from fleet.model.nodes.sample import HUGE_PAGES_MB, SampleIn
 from fleet.model.request import InstanceRequest, PlacementRequest, Reason
@@ -164,7 +165,7 @@ def test_batch_sees_and_stores_the_falling_limit(db):
     ctx = placement_setup.context(db, ram_overcommit_ratio="3")
     node(ctx, "n1", cell(0, 12))
 
-    batch = create_batch(ctx, [WaitingCreate(NAMESPACE, InstanceRequest(**DEDICATED)) for _ in range(3)])
+    batch = create_batch(ctx, [WaitingCreate(NAMESPACE, InstanceRequest(**DEDICATED), by=FLEET) for _ in range(3)])
 
     seen = [ViewReader(db).load(decisions.get(db, made.decision_id)).frame for made in batch]
     assert [frame.limits[1, 0] for frame in seen] == [60_000, 58_000, 56_000]
@@ -229,7 +230,7 @@ def test_dry_run_agrees_with_a_resize_that_changes_the_options(db, seed, monkeyp
     size = {name: after.pop(name) for name in ("cpus", "memory_mb")}
 
     dry_run = explain_again(ctx, uuid, Reason.RESIZE, target=size, **after)
-    outcome = resize_instance(ctx, uuid, size, **after)
+    outcome = resize_instance(ctx, uuid, size, by=FLEET, **after)
 
     assert (dry_run.remedies is not None) == isinstance(outcome, Refusal), (before, size, after, dry_run.charged_to)
 

@@ -10,6 +10,7 @@ from fleet.ledger.capacity import charges
 from fleet.ledger.nodes import node_registry, samples, supplies, view_rows
 from fleet.ledger.records import instances
 from fleet.ledger.records.history import decisions
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import Admitted
 from fleet.model.disks import Disk
 from fleet.model.errors import InvalidRequest
@@ -220,7 +221,7 @@ def test_restart_plan_takes_room_only_for_what_a_restore_adds(db):
     actions[Disk("again", 5, "bulk")] = DiskAction.ADDED
     restored = dict.fromkeys(uuids, VerdictDetails(disks=disk_actions.to_json(actions)))
 
-    loss = restart_plan.plan(ctx, Task(kind=TaskKind.EVACUATE), node_registry.get(db, "n0"), uuids, restored)
+    loss = restart_plan.plan(ctx, Task(kind=TaskKind.EVACUATE, by=FLEET), node_registry.get(db, "n0"), uuids, restored)
 
     assert len(loss.remaining) == 2
 
@@ -240,7 +241,7 @@ def test_batch_shares_a_ranking_until_a_shared_pool_is_full(db):
         node(ctx, f"n{number}", bulk=(20, f"nfs-{number % 2}"))
     view = ClusterView.from_records(next(view_rows.everything(db)).records, ctx.configuration(), 0)
 
-    batch = create_batch(ctx, [WaitingCreate(NAMESPACE, request_with(disks(default=2, bulk=10)))] * 4)
+    batch = create_batch(ctx, [WaitingCreate(NAMESPACE, request_with(disks(default=2, bulk=10)), by=FLEET)] * 4)
 
     seeds = [decisions.get(db, made.decision_id).seed for made in batch]
     assert seeds[0] == seeds[1] != seeds[2]

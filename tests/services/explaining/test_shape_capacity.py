@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import samples
+from fleet.model.access.actor import FLEET
 from fleet.model.nodes.node import Scheduling
 from fleet.model.request import InstanceRequest
 from fleet.services.base.context import Context
@@ -41,7 +42,7 @@ def test_count_equals_admissions_on_nodes_of_different_sizes(db: Database) -> No
     placement_setup.node(db, ctx, "deep", disk_gb=10)
     placement_setup.node(db, ctx, "few", max_instances=2)
     placement_setup.node(db, ctx, "closed")
-    samples.set_scheduling(db, "closed", Scheduling.CORDONED)
+    samples.set_scheduling(db, "closed", Scheduling.CORDONED, by=FLEET)
 
     found = capacity(ctx, fleet_setup.NAMESPACE, shape())
     by_name = {item["node"]: (item["fits"], item["binds"]) for item in found.nodes(0, 10)}

@@ -14,6 +14,7 @@ from fleet.config import load_settings
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import events
 from fleet.ledger.records.events import EventFilter
+from fleet.model.access.actor import FLEET
 from fleet.services.base.context import Context
 from fleet.services.explaining import decisions, timeline
 from fleet.services.explaining.timeline import TimelineEvent
@@ -115,7 +116,7 @@ def test_pages_hold_whole_timeline_once_in_both_orders(db: Database, limit: int)
     for name in ("a", "b", "c"):
         node(db, ctx, name, cpus=4)
     made = created(ctx)
-    db.unit(lambda conn: events.record(conn, "instance", made.uuid, "something else", {}))
+    db.unit(lambda conn: events.record(conn, "instance", made.uuid, "something else", {}, by=FLEET))
     assert redirected(db, ctx, made) is not None
     assert redirected(db, ctx, made) is not None
     expected = whole(ctx, made.uuid)
@@ -298,7 +299,7 @@ def test_decision_of_another_instance_is_never_shown(db: Database) -> None:
     node(db, ctx, "a", cpus=4)
     first, second = created(ctx), created(ctx)
     recorded = {"decision": first.decision_id}
-    db.unit(lambda conn: events.record(conn, "instance", second.uuid, "instance placed", recorded))
+    db.unit(lambda conn: events.record(conn, "instance", second.uuid, "instance placed", recorded, by=FLEET))
 
     assert messages(whole(ctx, second.uuid))[-2:] == ["schedule events are not kept any more", "instance placed"]
 
@@ -325,7 +326,7 @@ def test_filter_applies_to_rendered_events_and_pages_stay_complete(
     for name in ("a", "b", "c"):
         node(db, ctx, name, cpus=4)
     made = created(ctx)
-    db.unit(lambda conn: events.record(conn, "instance", made.uuid, "something else", {}, "warning"))
+    db.unit(lambda conn: events.record(conn, "instance", made.uuid, "something else", {}, "warning", by=FLEET))
     assert redirected(db, ctx, made) is not None
     assert redirected(db, ctx, made) is not None
     everything = whole(ctx, made.uuid)

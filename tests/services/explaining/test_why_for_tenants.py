@@ -5,6 +5,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.plan import Plan
 from fleet.ledger.records import instances
 from fleet.ledger.records.events import Event
+from fleet.model.access.actor import FLEET
 from fleet.services.explaining.why import why
 from fleet.services.scheduling import redaction
 from fleet.services.scheduling.placed_event import MOVE_BEGUN
@@ -16,7 +17,7 @@ def test_tenant_still_sees_waiver_and_later_move(db: Database) -> None:
     node(db, ctx, "own", cpus=8, cpu_load_1=8.0)
     node(db, ctx, "secret", cpus=8, cpu_load_1=80.0)
     uuid = created(ctx).uuid
-    apply(db, [Plan(events=(Event("instance", uuid, MOVE_BEGUN, {"node": "next", "decision": "d-2"}),))])
+    apply(db, [Plan(events=(Event("instance", uuid, MOVE_BEGUN, {"node": "next", "decision": "d-2"}, by=FLEET),))])
 
     answer = redaction.why(why(ctx, instances.get(db, uuid), "secret", hide_nodes=True).model_dump())
 

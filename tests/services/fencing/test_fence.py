@@ -14,6 +14,7 @@ from fleet.ledger.nodes import fencings, node_registry, outages
 from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.control_plane.leases import LeaseLost
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import ApiUnavailable, Conflict, Forbidden, QueueUnavailable, WorkerSilent, WorkerUnavailable
 from fleet.model.fencing.fencing import FenceAction
 from fleet.queue.connection import connect
@@ -58,7 +59,7 @@ def test_missing_node_is_fenced_and_evacuated_once(site):
 
 
 def test_nothing_happens_by_default_or_before_the_time(site):
-    cluster_config.reset(site.db, "AUTO_EVACUATE")
+    cluster_config.reset(site.db, "AUTO_EVACUATE", by=FLEET)
     site.turn()
     site.configure(AUTO_EVACUATE="true")
     site.publish("n1", storage="nfs")
@@ -72,7 +73,7 @@ def adopted(site):
     site.publish("n1", storage="nfs")
     domain = put(site, "n1", foreign("old"))
     answering = replace(site.context, ask=lambda _node, asked: answer_question(site.drivers, "", asked))
-    adopt(answering, "n1", domain.name)
+    adopt(answering, "n1", domain.name, by=FLEET)
     site.silence("n1")
 
 
@@ -100,7 +101,7 @@ def used_up(site):
         execute(
             site.db,
             f"""INSERT INTO fencings (id, node, action, state, requested_by, reason, created_at)
-            VALUES ('{number}', 'n4', 'off', 'failed', '', '', {{now}} - 3000000000)""",
+            VALUES ('{number}', 'n4', 'off', 'failed', 'recovery', '', {{now}} - 3000000000)""",
         )
 
 
@@ -237,7 +238,7 @@ def test_two_missing_nodes_are_tolerated_up_to_a_tenth(site):
     site.silence("n4", 500)
     for number in range(5, 21):
         assert site.switched() == []
-        node_registry.register(site.db, NodeIn(name=f"n{number}"))
+        node_registry.register(site.db, NodeIn(name=f"n{number}"), by=FLEET)
         site.turn()
 
     assert (site.switched(), site.refusals("n4")) == (["off n1"], ["too_many_missing", "no_guest"])

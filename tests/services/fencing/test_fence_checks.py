@@ -47,7 +47,7 @@ def use_up_the_limit(site):
         execute(
             site.db,
             f"""INSERT INTO fencings (id, node, action, state, requested_by, reason, outage_at, created_at)
-            VALUES ('{number}', 'n4', 'off', 'failed', '', '', {number}, {{now}} - 3000000000)""",
+            VALUES ('{number}', 'n4', 'off', 'failed', 'recovery', '', {number}, {{now}} - 3000000000)""",
         )
 
 

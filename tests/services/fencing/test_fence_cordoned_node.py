@@ -6,6 +6,7 @@ import pytest
 
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records.task_state import tasks
+from fleet.model.access.actor import FLEET
 from fleet.model.nodes.node import Scheduling
 from fleet.model.tasks.task import TaskKind
 from fleet.services.fencing.recovery_forecast import Forecaster
@@ -79,7 +80,7 @@ def test_wave_does_not_make_it_an_operators_cordon(site, has_drain_ended):
     site.step(start_n1(site))
     assert states_of_n1(site) == ("draining", "draining")
     if has_drain_ended:
-        steps.cancel(site.context, n1(site).drain_id)
+        steps.cancel(site.context, n1(site).drain_id, by=FLEET)
 
     assert_recovered_after_death(site)
 

@@ -11,6 +11,7 @@ import pytest
 
 from fleet.ledger.nodes import outages
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from fleet.trial.control_plane import command_path
 from tests.servers import HOST, wait_until
 from tests.support.hosts.fence_agents import StandInAgent
@@ -25,7 +26,7 @@ pytestmark = pytest.mark.system
 @pytest.fixture
 def site(tmp_path, mariadb_ledger_url, redis_url):
     with closing(Outage(tmp_path, mariadb_ledger_url, redis_url, node_count=4)) as site:
-        cluster_config.store(site.db, "NODE_METRICS_MAX_AGE_SECONDS", "900")
+        cluster_config.store(site.db, "NODE_METRICS_MAX_AGE_SECONDS", "900", by=FLEET)
         yield site
 
 

@@ -6,6 +6,7 @@ from fleet.ledger.nodes import node_registry, power_devices
 from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records import events
 from fleet.ledger.records.control_plane import cluster_config, leases
+from fleet.model.access.actor import FLEET
 from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.fencing.fence_devices import CEPH, FenceDevice
 from fleet.services.fencing import fleet_facts
@@ -38,7 +39,7 @@ def changes(db):
 
 def test_fence_device_turns_on_what_the_operator_has_not_set(db, lead):
     assert automatic(lead({})) == (False, False, False)
-    cluster_config.store(db, "AUTO_RETURN", "false")
+    cluster_config.store(db, "AUTO_RETURN", "false", by=FLEET)
 
     assert automatic(lead(DEVICES)) == (True, False, True)
     assert changes(db) == [("AUTO_EVACUATE", "true"), ("AUTO_LEAVE_BROKEN_HOST", "true")]
@@ -55,17 +56,17 @@ def test_pace_is_fast_up_to_sixteen_nodes(db, lead):
         return config.recovery_pace, config.fence_after_seconds, cluster_config.entry(db, "FENCE_AFTER_SECONDS").value
 
     for number in range(16):
-        node_registry.register(db, NodeIn(name=f"n{number}"))
+        node_registry.register(db, NodeIn(name=f"n{number}"), by=FLEET)
     assert pace() == ("fast", 15, "15")
 
-    node_registry.register(db, NodeIn(name="n16"))
+    node_registry.register(db, NodeIn(name="n16"), by=FLEET)
     assert pace() == pace() == ("normal", 300, "300")
 
     execute(db, "UPDATE nodes SET state = 'deleted' WHERE name = 'n0'")
     assert pace() == ("fast", 15, "15")
     assert changes(db) == [("RECOVERY_PACE", "normal"), ("RECOVERY_PACE", "fast")]
 
-    cluster_config.store(db, "RECOVERY_PACE", "normal")
+    cluster_config.store(db, "RECOVERY_PACE", "normal", by=FLEET)
     assert pace() == ("normal", 300, "300")
 
 

@@ -10,6 +10,7 @@ from fleet.ledger.nodes import fencings, returns
 from fleet.ledger.records import events
 from fleet.ledger.records.control_plane.leases import LeaseLost
 from fleet.ledger.records.history import decisions as stored_decisions
+from fleet.model.access.actor import FLEET
 from fleet.model.base.timestamps import format_minute
 from fleet.model.errors import WorkerSilent
 from fleet.model.fencing.fence_devices import FenceDevice
@@ -432,7 +433,7 @@ def test_evacuation_and_its_forecast_use_the_last_resort_but_a_create_does_not(s
     (last, *_) = rows(site.db, "SELECT id FROM decisions ORDER BY created_at DESC")
     assert not decisions.replay(site.db, stored_decisions.get(site.db, last["id"])).refused
     request = InstanceRequest(name="new", cpus=1, memory_mb=512, disk_gb=1)
-    assert isinstance(create_instance(site.context, "system", request), Refusal)
+    assert isinstance(create_instance(site.context, "system", request, by=FLEET), Refusal)
 
 
 def test_companions_go_to_the_last_resort_together(site):

@@ -72,7 +72,7 @@ def test_add_that_loses_its_name_at_the_commit_leaves_no_file(ctx: Context, uplo
     commit = ledger.add
 
     def commit_after_a_rival(db, image, keyed, by):
-        commit(db, replace(image, id=ctx.new_uuid(), file=ImageFile("0" * 64, 1)))
+        commit(db, replace(image, id=ctx.new_uuid(), file=ImageFile("0" * 64, 1)), by=by)
         return commit(db, image, keyed, by=by)
 
     monkeypatch.setattr(ledger, "add", commit_after_a_rival)

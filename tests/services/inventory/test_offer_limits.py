@@ -6,6 +6,7 @@ import pytest
 
 from fleet.ledger.nodes import node_names, node_registry
 from fleet.ledger.nodes.node_registry import NodeIn
+from fleet.model.access.actor import FLEET
 from fleet.model.nodes.sample import hardware_problems
 from fleet.services.base.calls import NodeScope
 from fleet.services.inventory import sample_calls
@@ -24,7 +25,7 @@ INVALID = [
 
 @pytest.fixture
 def publish(db):
-    node_registry.register(db, NodeIn(name="n1", declared={"backend": "simulated"}))
+    node_registry.register(db, NodeIn(name="n1", declared={"backend": "simulated"}), by=FLEET)
 
     def send(cells, problems=()):
         sample = {"node_name": "n1", "metrics": {"memory_max": 4096}, "hardware": {"cells": cells}}

@@ -13,6 +13,7 @@ from fleet.ledger.records import events
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import summaries
 from fleet.ledger.records.snapshots import snapshot_schedules
+from fleet.model.access.actor import FLEET
 from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.lifecycle import OperationKind
 from fleet.model.nodes.sample import SampleIn
@@ -267,7 +268,7 @@ def test_halted_guest_is_listed_until_it_is_dealt_with(db, node, lease):
     assert listed("other") == {}
     assert b'scheduler_guests_halted{namespace="shop"} 3.0' in b"".join(Gauges(db).exposition())
 
-    change_power(ctx, crashed, "shop", OperationKind.STOP)
+    change_power(ctx, crashed, "shop", OperationKind.STOP, by=FLEET)
     assert listed("shop").keys() == {panicked, paused}
 
 
@@ -331,13 +332,13 @@ def test_use_above_a_quota_or_a_claim_is_shown_to_its_tenant_and_the_admin(db, n
         return [(one.namespace, one.kind, one.resource, one.used, one.limit) for one in found]
 
     guest(db, node)
-    quota_limits.put(db, "shop", lambda _: {"instances": 0})
+    quota_limits.put(db, "shop", lambda _: {"instances": 0}, by=FLEET)
     fleet_setup.claim(db, limit=(2, 64, 1), used=(9, 64, 0), namespace="other")
 
     assert seen_by("shop") == [("shop", "quota", "instances", 1, 0)]
     assert seen_by("other") == [("other", "claim", "cpus", 9, 2)]
     assert seen_by(None) == seen_by("shop") + seen_by("other")
-    quota_limits.put(db, "shop", lambda _: {"instances": 1})
+    quota_limits.put(db, "shop", lambda _: {"instances": 1}, by=FLEET)
     assert seen_by(None) == seen_by("other")
 
 

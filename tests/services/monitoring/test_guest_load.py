@@ -9,6 +9,7 @@ from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import loads, samples
 from fleet.ledger.records import events
 from fleet.ledger.records.access import namespaces
+from fleet.model.access.actor import FLEET
 from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.errors import WorkerSilent
 from fleet.model.nodes.load import GuestLoad
@@ -163,7 +164,9 @@ def test_history_includes_the_node_that_the_guest_has_left_while_that_answers(db
     ask = Mock(side_effect=[recent, earlier, recent, WorkerSilent("no answer")])
     with client_for(replace(two_nodes(db), ask=ask)) as client:
         uuid = create(client, "a", placement={"node": "n2"})["uuid"]
-        db.unit(lambda conn: events.record(conn, "instance", uuid, "instance migrated", {"previous_node": "n1"}))
+        db.unit(
+            lambda conn: events.record(conn, "instance", uuid, "instance migrated", {"previous_node": "n1"}, by=FLEET)
+        )
 
         whole = client.get(f"/instances/{uuid}/load").json()
         without_former = client.get(f"/instances/{uuid}/load").json()

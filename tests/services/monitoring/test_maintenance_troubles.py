@@ -2,6 +2,7 @@
 
 import pytest
 
+from fleet.model.access.actor import FLEET
 from fleet.services.monitoring import attention
 from fleet.services.monitoring.metrics import Gauges
 from fleet.services.tasks import maintenance, steps
@@ -39,7 +40,7 @@ def test_ready_node_stalls_sooner_if_it_is_silent(site, cancels):
     start_n1(site)
     advance(site)
     if cancels:
-        maintenance.cancel(site.context)
+        maintenance.cancel(site.context, by=FLEET)
 
     assert trouble_after(site, 20) is None
     assert trouble_after(site, 35) == "stalled: n1 went down, and has not come back"

@@ -23,6 +23,7 @@ from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records import events
 from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.control_plane.cluster_config import load
+from fleet.model.access.actor import FLEET
 from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.errors import DatabaseUnavailable
 from fleet.model.lifecycle import OperationKind
@@ -47,7 +48,7 @@ Series = dict[tuple[str, tuple[tuple[str, str], ...]], float]
 def db(db_url: str) -> Iterator[Database]:
     database = Database(db_url)
     for name in ("n1", "n2"):
-        node_registry.register(database, NodeIn(name=name, declared={"backend": "simulated"}))
+        node_registry.register(database, NodeIn(name=name, declared={"backend": "simulated"}), by=FLEET)
     publish(database, "n1", "n2")
     yield database
     database.close()
@@ -72,7 +73,7 @@ def of_node(series: Series, name: str) -> Series:
 
 def record(db: Database, message: str, times: int = 1) -> None:
     for _ in range(times):
-        db.unit(lambda conn: events.record(conn, "instance", "i", message, {}))
+        db.unit(lambda conn: events.record(conn, "instance", "i", message, {}, by=FLEET))
 
 
 class Watched:
@@ -127,7 +128,7 @@ def test_missing_limit_is_infinite_not_zero(db: Database) -> None:
 
 
 def test_node_without_sample_has_no_capacity_series(db: Database) -> None:
-    node_registry.register(db, NodeIn(name="new"))
+    node_registry.register(db, NodeIn(name="new"), by=FLEET)
     names = {name for name, _ in of_node(scrape(db), "new")}
 
     assert "node_state" in names
@@ -138,7 +139,7 @@ def test_node_without_sample_has_no_capacity_series(db: Database) -> None:
 def test_series_of_removed_node_are_gone_at_next_scrape(db: Database) -> None:
     gauges = Gauges(db)
     assert of_node(scrape(db, gauges), "n2")
-    samples.remove_node(db, "n2")
+    samples.remove_node(db, "n2", by=FLEET)
 
     assert of_node(scrape(db, gauges), "n2") == {}
     assert of_node(scrape(db, gauges), "n1")
@@ -211,7 +212,7 @@ def test_scrape_shows_exactly_described_metrics(db: Database) -> None:
 def test_event_on_two_timelines_counts_once_even_after_retention(db: Database) -> None:
     message = "placement admitted over namespace capacity claim"
     for object_type in ("instance", "namespace"):
-        db.unit(lambda conn, of=object_type: events.record(conn, of, "x", message, {}))  # type: ignore[misc]
+        db.unit(lambda conn, of=object_type: events.record(conn, of, "x", message, {}, by=FLEET))  # type: ignore[misc]
     before = scrape(db)["scheduler_capacity_claim_overages_total", ()]
     lease = leases.acquire(db, "reconciler", "here", 60)
     assert lease is not None

@@ -8,6 +8,7 @@ import pytest
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import gauge_columns, samples
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.resources import POOL_PREFIX
 from fleet.model.nodes import pressure
 from fleet.model.nodes.load import NodeLoad
@@ -59,7 +60,7 @@ def scrape_of_unusual_nodes(db: Database, monkeypatch: pytest.MonkeyPatch) -> li
     fleet_setup.register(db, "alone-on-its-page")
     gauges = Gauges(db)
     gauges.exposition()  # nothing of this scrape may show in the next
-    samples.remove_node(db, "removed")
+    samples.remove_node(db, "removed", by=FLEET)
     for name, node_id in ids.items():
         for statement in (NEW_SAMPLE, *CHANGES.get(name, ())):
             fleet_setup.execute(db, statement, id=node_id, sample=json.dumps(SAMPLES[name]), pool=f"{POOL_PREFIX}bulk")

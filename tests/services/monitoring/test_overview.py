@@ -8,6 +8,7 @@ from fleet.ledger.capacity import gpus
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry, node_sums, samples
 from fleet.ledger.records.control_plane.leases import LeaderLease
+from fleet.model.access.actor import FLEET
 from fleet.services.monitoring import overview
 from tests.support.databases import time_travel
 from tests.support.ledger import fleet_setup, gpu_setup, supply_setup
@@ -20,7 +21,7 @@ def test_sums_cover_all_nodes_and_troubled_nodes_come_first(db: Database) -> Non
     ids = {name: fleet_setup.node(db, name, cpus=4) for name in "abcdefgh"}
     for name in "aab":
         admitted(db, ask(ids[name]))
-    samples.remove_node(db, "c")
+    samples.remove_node(db, "c", by=FLEET)
     execute(db, "UPDATE nodes SET scheduling = 'cordoned' WHERE name IN ('e', 'f')")
     execute(db, "UPDATE nodes SET ranks_last_until = 1 WHERE name = 'd'")
     node_registry.create_failed(db, ids["g"], "g", "no image")
@@ -60,7 +61,7 @@ def test_sums_of_custom_resources_are_stored_for_a_large_fleet(
     supply_setup.node(ctx, "a", licence=3, old=1)
     supply_setup.node(ctx, "b", licence=2)
     supply_setup.node(ctx, "removed", licence=100, gone=1)
-    samples.remove_node(db, "removed")
+    samples.remove_node(db, "removed", by=FLEET)
     placement_setup.created(ctx, custom_resources={"licence": 1, "old": 1})
     supply_setup.set_counts(ctx, "a", old=None)
     with time_travel.still(db):

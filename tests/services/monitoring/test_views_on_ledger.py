@@ -15,6 +15,7 @@ from fleet.ledger.checks import reconcile_history
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import samples
 from fleet.ledger.records.control_plane import leases
+from fleet.model.access.actor import FLEET
 from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.errors import DatabaseUnavailable
 from fleet.services.monitoring import verification, views
@@ -119,7 +120,7 @@ def test_totals_cover_eligible_nodes_and_others_show_reason(db: Database) -> Non
     node(db, "stale", age=120)
     node(db, "broken", healthy=False)
     node(db, "control", is_hypervisor=False)
-    samples.set_scheduling(db, "cordoned", "cordoned")
+    samples.set_scheduling(db, "cordoned", "cordoned", by=FLEET)
 
     found = seen(db)
 

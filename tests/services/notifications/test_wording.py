@@ -3,6 +3,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from fleet.model.access.actor import FLEET
 from fleet.model.conditions.condition import Condition, ConditionKind, Severity
 from fleet.model.conditions.notification import Digest, Tracked
 from fleet.model.fencing.fencing import FenceAction, Power
@@ -196,7 +197,7 @@ def test_blocked_host_is_not_called_off():
     ],
 )
 def test_result_says_how_the_host_returns(state, power_before, has_failed_twice, words):
-    task = Task(kind=TaskKind.EVACUATE, node="n1", id="t1", state=TaskState.DONE)
+    task = Task(kind=TaskKind.EVACUATE, node="n1", id="t1", state=TaskState.DONE, by=FLEET)
     fencing = SimpleNamespace(action=FenceAction.OFF, power_before=power_before)
     returning = SimpleNamespace(state=state, node_state=NodeState.MISSING, has_failed_twice=has_failed_twice)
 

@@ -4,6 +4,7 @@ import pytest
 
 from fleet.ledger.records import operations
 from fleet.ledger.records.access import namespaces
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict, RateLimited
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operations.operation import WorkResult
@@ -25,7 +26,7 @@ STOP_FAILS = {"failures": {"stop": {"probability": 1, "fault": "refused"}}}
 
 
 def power(rig: Rig, uuid: str, kind: OperationKind, **options) -> str:
-    return change_power(rig.context, uuid, None, kind, **options).operation_id
+    return change_power(rig.context, uuid, None, kind, by=FLEET, **options).operation_id
 
 
 def fill_queue(rig: Rig, uuid: str) -> list[str]:
@@ -48,7 +49,7 @@ def test_ninth_operation_is_refused(rig):
     with pytest.raises(RateLimited):
         power(rig, uuid, STOP)
     with pytest.raises(RateLimited):
-        migrate_instance(rig.context, rig.instance(uuid), "n2")
+        migrate_instance(rig.context, rig.instance(uuid), "n2", by=FLEET)
     with pytest.raises(RateLimited):
         retry_operation(rig.context, failed)
 
@@ -81,7 +82,7 @@ def test_delete_overtakes_full_queue(rig):
     uuid = running(rig, "n1")
     fill_queue(rig, uuid)
 
-    assert rig.carry_out(delete_instance(rig.context, uuid, None).operation_id) is WorkResult.DONE
+    assert rig.carry_out(delete_instance(rig.context, uuid, None, by=FLEET).operation_id) is WorkResult.DONE
     assert rig.instance(uuid).state == "deleted"
 
 
@@ -103,7 +104,7 @@ def test_namespace_adds_at_most_eight_waiting_jobs(rig):
     on_n1 = {"cpus": 1, "memory_mb": 64, "placement": {"node": "n1"}}
     for namespace, count in (("system", 12), ("other", 3)):
         for _ in range(count):
-            create_instance(rig.context, namespace, InstanceRequest.model_validate(on_n1))
+            create_instance(rig.context, namespace, InstanceRequest.model_validate(on_n1), by=FLEET)
 
     assert list(operations.waiting(rig.db, rig.node_ids).values()) == [8 + 3, 0]
 
@@ -125,7 +126,7 @@ def test_retried_stop_waits_for_migration(rig):
 def test_retry_does_not_wait_behind_delete(rig):
     uuid = running(rig, "n1")
     stop = failed_stop(rig, uuid)
-    delete_instance(rig.context, uuid, None)
+    delete_instance(rig.context, uuid, None, by=FLEET)
 
     with pytest.raises(Conflict, match="in state deleting"):
         retry_operation(rig.context, stop)
@@ -150,4 +151,4 @@ def test_start_that_was_put_back_meanwhile_is_cancelled(rig):
     start = rig.operation(power(rig, uuid, START))
     assert rig.carry_out(start.uuid) is WorkResult.WAITS
 
-    assert cancel(rig.context, start).state == "cancelled"
+    assert cancel(rig.context, start, by=FLEET).state == "cancelled"

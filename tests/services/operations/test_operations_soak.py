@@ -17,6 +17,7 @@ from fleet.ledger.capacity import release
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import namespaces
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.resources import Amounts
 from fleet.model.request import InstanceRequest, Reason
 from fleet.placement.walk import DEADLINE_SECONDS
@@ -69,7 +70,7 @@ class Tenant:
         if self.held and len(self.held) < HELD_MAX:
             request = InstanceRequest.model_validate({"cpus": 1, "memory_mb": 64})
             source = self._one()
-            self._keep("fork", until_known(lambda: fork(self.ctx, source, request)))
+            self._keep("fork", until_known(lambda: fork(self.ctx, source, request, by=FLEET)))
 
     def resize(self) -> None:
         if self.held:

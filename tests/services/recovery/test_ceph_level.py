@@ -13,6 +13,7 @@ from fleet.ledger.nodes import fencings, node_registry, outages, recovery_obstac
 from fleet.ledger.records import events, operations
 from fleet.ledger.records.control_plane import cluster_config, leases
 from fleet.ledger.records.task_state import tasks
+from fleet.model.access.actor import FLEET
 from fleet.model.fencing.fence_devices import parse_devices
 from fleet.model.fencing.fencing import FenceAction
 from fleet.model.fencing.power_readings import READS_ON_SECONDS
@@ -49,7 +50,7 @@ class Site(BlockSite):
         nfs = PoolSample(storage="filer", total_gb=99, free_gb=99, foreign_gb=0)
         super().__init__(db, folder, other_pools={"nfs": asdict(nfs)})
         self.ctx = replace(self.ctx, settings=replace(self.ctx.settings, ceph_blocklist_key_file="/key"))
-        cluster_config.store(db, "AUTO_EVACUATE", "true")
+        cluster_config.store(db, "AUTO_EVACUATE", "true", by=FLEET)
         self.ctx.configuration.forget()
         self.bmc = StandInAgent(folder)
         self.use({"agent": str(self.bmc.program), "options": {"plug": "a"}, "fallbacks": [[CEPH]]})
@@ -144,7 +145,7 @@ def test_next_reconciler_completes_the_recovery(site, monkeypatch, point, states
         site.db.fault("between_blocklist_entries")
 
     monkeypatch.setattr(site.ceph, "add", add_entry)
-    cluster_config.store(site.db, "FENCE_MAX_PER_HOUR", "1")
+    cluster_config.store(site.db, "FENCE_MAX_PER_HOUR", "1", by=FLEET)
     site.use(CEPH)
     site.freeze("a")
     with pytest.raises(Killed):
@@ -272,7 +273,7 @@ def test_block_completes_no_delete(site, pool):
     other = site.add_guest(pool=pool)
     fencing = site.lose_node()
 
-    delete_instance(site.ctx, other, None)
+    delete_instance(site.ctx, other, None, by=FLEET)
     site.recover(fencing)
 
     assert site.where(other) == ("deleting", "a")
@@ -431,7 +432,7 @@ def test_address_of_a_deleted_guest_stays_taken_while_its_blocked_host_may_be_on
     site.reconcile()
     clock = partial(time_travel.ago, site.db, 60 if steps_back else 0)
     with clock():
-        delete_instance(site.ctx, site.uuid, None)
+        delete_instance(site.ctx, site.uuid, None, by=FLEET)
     site.work()
 
     assert (site.instance().state, site.runs_on()) == ("deleted", {"a"})
@@ -448,7 +449,7 @@ def test_address_of_a_deleted_guest_stays_taken_while_its_blocked_host_may_be_on
 def test_removal_of_a_node_frees_an_address_only_if_the_node_has_carried_out_the_delete(site, was_carried_out):
     address = addresses.Address("lan", "192.0.2.50")
     site.db.unit(lambda conn: addresses.reserve(conn, site.uuid, [address]))
-    delete_instance(site.ctx, site.uuid, None)
+    delete_instance(site.ctx, site.uuid, None, by=FLEET)
     if was_carried_out:
         site.work()
     site.freeze("a")
@@ -482,7 +483,7 @@ def turns(site, clock, *moments):
 
 
 def turn_on_auto_return(site):
-    cluster_config.store(site.db, "AUTO_RETURN", "true")
+    cluster_config.store(site.db, "AUTO_RETURN", "true", by=FLEET)
     site.ctx.configuration.forget()
 
 

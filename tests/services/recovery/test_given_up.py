@@ -9,6 +9,7 @@ from fleet.ledger.checks.verify import verify
 from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.nodes.gpu_refresh import GpuListing
 from fleet.ledger.records.task_state import tasks
+from fleet.model.access.actor import FLEET
 from fleet.model.hardware.gpu_report import ReportedUnit
 from fleet.services.recovery import given_up, lost_node
 from fleet.services.tasks import evacuate
@@ -108,9 +109,11 @@ def test_node_comes_back_closed_and_without_its_token(site):
 @pytest.mark.parametrize("is_counted", [False, True])
 def test_instance_keeps_its_gpus(site, is_counted):
     if is_counted:
-        node_registry.update(site.db, "a", {"gpu_count": 1, "gpu_kind": "a100"})
+        node_registry.update(site.db, "a", {"gpu_count": 1, "gpu_kind": "a100"}, by=FLEET)
     else:
-        samples.set_gpus(site.db, "a", GpuListing(cards=[ReportedUnit(uuid="GPU-1", model="a100")], slices=[]))
+        samples.set_gpus(
+            site.db, "a", GpuListing(cards=[ReportedUnit(uuid="GPU-1", model="a100")], slices=[], by=FLEET)
+        )
     site.sample("a")
     uuid = site.add_guest(gpus=1)
     remove(site)

@@ -7,6 +7,7 @@ import pytest
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.records import images, operations
 from fleet.ledger.updates import take_record
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict, InvalidRequest
 from fleet.model.image import Firmware
 from fleet.model.lifecycle import OperationKind
@@ -117,7 +118,7 @@ def test_guest_that_an_evacuation_may_have_booted_keeps_that_disk(site):
     task = site.step(site.evacuate())
     (move,) = task.moves
     kill_worker(site, move.operation_id, "worker_after_hypervisor_evacuate")
-    steps.cancel(site.context, task.id)
+    steps.cancel(site.context, task.id, by=FLEET)
     site.run(site.evacuate(move.destination))
 
     site.run(site.evacuate())
@@ -150,7 +151,7 @@ def test_revival_needs_a_snapshot(site):
     (uuid,) = site.fill(1, **BOX)
     site.driver("n1").delete(uuid)
 
-    (revival,) = revive_guests(site.context, Order(uuids=[uuid], rebuild=True))
+    (revival,) = revive_guests(site.context, Order(uuids=[uuid], rebuild=True, by=FLEET))
 
     assert revival.state == "blocked"
     assert "nothing can rebuild it" in revival.note
@@ -165,9 +166,9 @@ def test_fork_copy_and_recreated_guest_get_its_hardware(site, specs, installer):
     fork = forked(site, uuid)
     site.work()
     copy = site.create("copy", snapshot="installed")
-    delete_instance(site.context, uuid, None)
+    delete_instance(site.context, uuid, None, by=FLEET)
     site.work()
-    again = recreate(site.context, snapshot, is_admin=True).created
+    again = recreate(site.context, snapshot, is_admin=True, by=FLEET).created
     site.work()
 
     by_uuid = {spec.uuid: spec for spec in specs}
@@ -195,7 +196,7 @@ def test_rebuilt_ledger_has_its_hardware_and_finds_its_cdroms(site, installer):
     add_iso(site.db, "b")
     assert rebuilt(site) == [("restored", "its ISO is registered again")]
     with pytest.raises(Conflict):
-        images.remove(site.db, "b")
+        images.remove(site.db, "b", by=FLEET)
 
 
 def test_restored_ledger_takes_the_cdroms_of_a_newer_domain(site):

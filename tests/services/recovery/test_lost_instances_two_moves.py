@@ -3,6 +3,7 @@
 import pytest
 
 from fleet.ledger.records.queue import migration
+from fleet.model.access.actor import FLEET
 from fleet.model.operations.operation import WorkResult
 from fleet.services.operations.changes.resize_requests import resize_instance
 from fleet.services.recovery import lost_node
@@ -23,7 +24,7 @@ def uuid(site):
     site.schedule("cordoned", "n3", "n4")
     site.schedule("draining", "n1")
     site.context.views.refresh()
-    resize = resize_instance(site.context, uuid, {"cpus": 2}).operation_id
+    resize = resize_instance(site.context, uuid, {"cpus": 2}, by=FLEET).operation_id
     for _ in range(3):
         assert site.carry_out(resize) is WorkResult.REDIRECTED
     site.schedule("enabled", "n1")

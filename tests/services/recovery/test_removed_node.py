@@ -6,6 +6,7 @@ from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records import operations
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import InstanceRequest
@@ -29,7 +30,7 @@ def delete_on_dead_node(site) -> str:
     created = site.create(**ON_N1)
     cancel_operation(site.context, created.operation_id)
     site.run(site.evacuate())
-    delete_instance(site.context, created.uuid, None)
+    delete_instance(site.context, created.uuid, None, by=FLEET)
     assert ledger_state(site, created.uuid) == ("deleting", "n1", 0)
     return created.uuid
 
@@ -97,7 +98,7 @@ def given_up(site, backend="simulated", **fields) -> str:
     uuid = site.create(disk_gb=600, **ON_N1, **fields).uuid
     site.work()
     lost_node.give_up(site.context, "n1", ADMIN)
-    node_registry.register(site.db, NodeIn(name="n1", declared={"backend": backend}))
+    node_registry.register(site.db, NodeIn(name="n1", declared={"backend": backend}), by=FLEET)
     return uuid
 
 
@@ -105,7 +106,7 @@ def admits(site, disk_gb: int) -> bool:
     samples.open_compared(site.db)
     site.context.views.refresh()
     request = InstanceRequest.model_validate({"cpus": 1, "memory_mb": 64, "disk_gb": disk_gb, **ON_N1})
-    return isinstance(create_instance(site.context, "system", request), Created)
+    return isinstance(create_instance(site.context, "system", request, by=FLEET), Created)
 
 
 def test_returning_node_opens_when_its_guests_are_charged_again(site):
@@ -136,7 +137,7 @@ def test_deleting_the_lost_instances_ends_the_wait(site):
     uuid = given_up(site)
     site.publish("n1")
 
-    delete_instance(site.context, uuid, None)
+    delete_instance(site.context, uuid, None, by=FLEET)
 
     assert admits(site, 600)
 
@@ -165,7 +166,7 @@ def test_guest_that_arrived_paused_is_not_stopped_after_a_successful_start(site)
     migration = begin(site, uuid, "n2")
     site.carry_out(migration)
     site.carry_out(migration)
-    start = change_power(site.context, uuid, None, OperationKind.START).operation_id
+    start = change_power(site.context, uuid, None, OperationKind.START, by=FLEET).operation_id
 
     lost_node.give_up(site.context, "n1", ADMIN)
     site.work()

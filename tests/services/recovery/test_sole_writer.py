@@ -8,6 +8,7 @@ import pytest
 from fleet.agent.engine.dispatch import carry_out
 from fleet.ledger.plan import Plan
 from fleet.ledger.records import operations
+from fleet.model.access.actor import FLEET
 from fleet.model.disks import Disk
 from fleet.model.lifecycle import OperationKind
 from fleet.model.storage.leftovers import Footprint, PoolEntry, PoolPage
@@ -36,15 +37,15 @@ def give_up(site, name):
 
 def restart_with_marker_of(site, name):
     site.drivers["a"].foreign_markers = Mock(return_value={"vms": [marker_key(name)]})
-    change_power(site.ctx, site.uuid, None, OperationKind.STOP)
+    change_power(site.ctx, site.uuid, None, OperationKind.STOP, by=FLEET)
     assert not site.work()
-    change_power(site.ctx, site.uuid, None, OperationKind.START)
+    change_power(site.ctx, site.uuid, None, OperationKind.START, by=FLEET)
 
 
 @pytest.mark.parametrize("fence", [BlockSite.evacuate, give_up])
 def test_delete_of_orphaned_disks_waits(site, fence):
     fence(site, "a")
-    delete_instance(site.ctx, site.uuid, None)
+    delete_instance(site.ctx, site.uuid, None, by=FLEET)
     assert "node a may still run the guest" in site.work()
     site.reconcile()
     assert not site.work()
@@ -89,10 +90,10 @@ def test_start_waits_for_a_silent_node_that_has_marked_the_disks(site, fence):
 
 
 def test_marker_of_a_failed_migration_counts_only_until_its_clean_up(site):
-    migrate_instance(site.ctx, site.instance(), "b")
+    migrate_instance(site.ctx, site.instance(), "b", by=FLEET)
     [move] = operations.unfinished(site.db, site.uuid)
     carry_out(site.workers["b"], move.uuid)
-    cancel(site.ctx, operations.get(site.db, move.uuid))
+    cancel(site.ctx, operations.get(site.db, move.uuid), by=FLEET)
     site.work()
     site.work()
     site.freeze("b")
@@ -103,7 +104,7 @@ def test_marker_of_a_failed_migration_counts_only_until_its_clean_up(site):
 
 @pytest.mark.parametrize("is_reported", [True, False])
 def test_silent_source_of_a_migration_counts_only_without_its_report(site, is_reported):
-    migrate_instance(site.ctx, site.instance(), "b")
+    migrate_instance(site.ctx, site.instance(), "b", by=FLEET)
     [move] = operations.unfinished(site.db, site.uuid)
     carry_out(site.workers["b"], move.uuid)
     carry_out(site.workers["a"], move.uuid)
@@ -140,7 +141,7 @@ def test_incoming_disk_of_a_living_guest_is_a_leftover(site):
 
     [leftover] = place.leftovers()
     assert (leftover.origin, leftover.in_use) == ("unfinished_restore", None)
-    change_power(site.ctx, site.uuid, None, OperationKind.STOP)
+    change_power(site.ctx, site.uuid, None, OperationKind.STOP, by=FLEET)
     assert "the open stop operation" in place.leftovers()[0].in_use
 
 
@@ -151,7 +152,7 @@ def test_delete_with_an_unlisted_disk_waits_for_room(site):
     driver.delete = Mock(wraps=driver.delete)
     stalled = ["vms"]
     site.workers["a"] = replace(site.workers["a"], stalled_pools=lambda: stalled)
-    delete_instance(site.ctx, site.uuid, None)
+    delete_instance(site.ctx, site.uuid, None, by=FLEET)
 
     assert "pool vms is full" in site.work()
     driver.delete.assert_called_once_with(site.uuid, keep_disks=True)

@@ -7,6 +7,7 @@ import pytest
 from fleet.ledger.checks import neglected
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import operations
+from fleet.model.access.actor import FLEET
 from fleet.model.instances.update import InstanceUpdate
 from fleet.model.storage.storage_pools import PoolSample, pools_in
 from fleet.services.audit import survey
@@ -46,7 +47,7 @@ def release(site):
 
 
 def revived(site, **order):
-    begun = revive_guests(site.context, Order(**order))
+    begun = revive_guests(site.context, Order(by=FLEET, **order))
     site.work()
     return [follow(site.db, revival) if revival.operation_id else revival for revival in begun]
 
@@ -81,7 +82,7 @@ def test_dry_run_changes_nothing_and_a_repeat_adds_no_operation(site):
 
     assert (planned.state, planned.node, planned.disks) == ("planned", "n1", {"root": "restored"})
     assert site.instance(uuid) == before
-    assert revive_guests(site.context, Order()) == revive_guests(site.context, Order())
+    assert revive_guests(site.context, Order(by=FLEET)) == revive_guests(site.context, Order(by=FLEET))
     assert len(operations.unfinished(site.db, uuid)) == 1
 
 
@@ -103,7 +104,7 @@ def test_disk_without_a_snapshot_is_listed_and_blanked_only_on_request(site):
 
 def test_protected_instance_is_restored_but_never_rebuilt(site):
     uuid = saved(site, data_disks=[SCRATCH])
-    update_instance(site.context, uuid, None, InstanceUpdate(protected=True))
+    update_instance(site.context, uuid, None, InstanceUpdate(protected=True), by=FLEET)
     wipe(site, keep_disks=True)
 
     (result,) = revived(site)
@@ -121,7 +122,7 @@ def test_failure_names_the_older_snapshot(site):
     path.write_bytes(bytes(path.stat().st_size))
     wipe(site)
 
-    (failed,) = revive_guests(site.context, Order())
+    (failed,) = revive_guests(site.context, Order(by=FLEET))
     for _ in range(operations.ATTEMPTS_MAX):
         site.work()
 

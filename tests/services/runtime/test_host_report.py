@@ -5,6 +5,7 @@ import pytest
 from fleet.ledger.checks import host_health
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.nodes.node_registry import NodeIn
+from fleet.model.access.actor import FLEET
 from tests.servers import wait_until
 
 pytestmark = pytest.mark.system
@@ -23,7 +24,7 @@ def test_reconciler_reports_its_host(rig):
 @pytest.mark.parametrize("is_service", [True, False])
 def test_node_of_a_trial_says_nothing_about_its_machine(rig, is_service):
     environment = {"STATE_DIRECTORY": str(rig.folder)} if is_service else {}
-    node_registry.register(rig.db, NodeIn(name="test-machine", declared={"backend": "simulated"}))
+    node_registry.register(rig.db, NodeIn(name="test-machine", declared={"backend": "simulated"}), by=FLEET)
 
     assert rig.start("resources", "--once", more=environment).wait(60) == 0, rig.logs()
 

@@ -23,6 +23,7 @@ from fleet.ledger.records import events, operations
 from fleet.ledger.records.control_plane import leases, summaries
 from fleet.ledger.records.control_plane.cluster_config import load
 from fleet.ledger.records.control_plane.summaries import Subject
+from fleet.model.access.actor import FLEET
 from fleet.model.conditions.recheck import RECHECK_SECONDS
 from fleet.model.errors import DatabaseUnavailable, QueueUnavailable
 from fleet.model.lifecycle import OperationKind
@@ -52,7 +53,7 @@ class Clock:
 @pytest.fixture
 def db(db_url: str) -> Iterator[Database]:
     database = Database(db_url)
-    node_registry.register(database, NodeIn(name="n1", declared={"backend": "simulated"}))
+    node_registry.register(database, NodeIn(name="n1", declared={"backend": "simulated"}), by=FLEET)
     publish(database)
     yield database
     database.close()
@@ -320,7 +321,7 @@ def test_event_backlog_is_deleted_within_one_minute(
     monkeypatch.setattr(retention, "BATCH", 2)
     monkeypatch.setattr(retention, "BATCHES_MAX", 1)
     for _ in range(7):
-        db.unit(lambda conn: events.record(conn, "instance", "old", "happened", {}))
+        db.unit(lambda conn: events.record(conn, "instance", "old", "happened", {}, by=FLEET))
     db.unit(lambda conn: Sql("UPDATE events SET at = 1 WHERE object_id = 'old'").run(conn).rowcount)
     clock = Clock()
     reconciler = candidate(db, client, "one", clock)

@@ -9,6 +9,7 @@ from fleet.ledger.nodes import fencings, samples
 from fleet.ledger.records import operations
 from fleet.ledger.records.control_plane import conditions, leases, pauses, summaries
 from fleet.ledger.records.control_plane.summaries import Subject
+from fleet.model.access.actor import FLEET
 from fleet.model.conditions.condition import Condition, ConditionKind, Severity
 from fleet.model.conditions.notification import NotifyTarget
 from fleet.model.fencing.recovery_pace import SHORT_SILENCE_SECONDS, SILENCE_METRIC
@@ -47,7 +48,7 @@ class Site(FencingRig):
             self.migration = move.operation_id
             other = self.create("other", placement={"node": "n4"})
             self.carry_out(other.operation_id)
-            self.snapshot = take_snapshot(self.context, other.uuid, None, "s").operation_id
+            self.snapshot = take_snapshot(self.context, other.uuid, None, "s", by=FLEET).operation_id
             assert operations.lease(self.db, self.migration, "stopped", 30)
             overview.store_sums(self.db, self.lease)
             self.track(PASSING)

@@ -13,6 +13,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes.samples import set_scheduling
 from fleet.ledger.records.access import namespaces
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.resources import Amounts
 from fleet.model.request import InstanceRequest, Reason
 from fleet.services.base.context import Context
@@ -37,7 +38,7 @@ def ctx(db: Database) -> Context:
 
 def create(ctx: Context, **body: Any) -> Created | Refusal:
     request = InstanceRequest.model_validate({"cpus": 1, "memory_mb": 64, **body})
-    return create_instance(ctx, fleet_setup.NAMESPACE, request)
+    return create_instance(ctx, fleet_setup.NAMESPACE, request, by=FLEET)
 
 
 def code_and_remedies(ctx: Context, outcome: object) -> tuple[str, list[dict[str, Any]]]:
@@ -61,7 +62,7 @@ def actions(found: list[dict[str, Any]]) -> list[str]:
 
 def test_full_claim_suggests_smaller_request_and_larger_claim(db: Database, ctx: Context) -> None:
     placement_setup.node(db, ctx, "a", cpus=8)
-    claim = claim_grants.grant(db, fleet_setup.NAMESPACE, Amounts(3, 128, 10), 3600, uuid="c" * 36)
+    claim = claim_grants.grant(db, fleet_setup.NAMESPACE, Amounts(3, 128, 10), 3600, uuid="c" * 36, by=FLEET)
     assert isinstance(claim, Granted)
     assert isinstance(create(ctx), Created)
 
@@ -77,7 +78,7 @@ def test_full_claim_suggests_smaller_request_and_larger_claim(db: Database, ctx:
     # One more of either is still refused; the grown claim admits the original request.
     assert isinstance(create(ctx, cpus=2, memory_mb=65), Refusal)
     assert isinstance(create(ctx, cpus=3, memory_mb=64), Refusal)
-    assert isinstance(claim_grants.change(db, claim.uuid, {"cpus": 4, "memory_mb": 160}), Granted)
+    assert isinstance(claim_grants.change(db, claim.uuid, {"cpus": 4, "memory_mb": 160}, by=FLEET), Granted)
     assert isinstance(create(ctx, cpus=3, memory_mb=96), Created)
 
 
@@ -115,7 +116,7 @@ def test_fully_claimed_cluster_reports_remainder_and_capacity_to_add(db: Databas
     assert found[2]["change"][0]["shape"] == {"cpus": 3, "memory_mb": 64, "disk_gb": 0}
     explained = explain(ctx, fleet_setup.NAMESPACE, InstanceRequest(cpus=3, memory_mb=64)).as_dict()
     assert explained["remedies"] == found
-    assert isinstance(claim_grants.change(db, claim, {"cpus": 5}), Granted)
+    assert isinstance(claim_grants.change(db, claim, {"cpus": 5}, by=FLEET), Granted)
     assert isinstance(create(ctx, cpus=3), Created)
     placement_setup.node(db, ctx, "b", cpus=3, memory_mb=64)
     assert isinstance(create(ctx, cpus=3), Created)
@@ -188,23 +189,23 @@ def test_fork_remedies_apply_to_source_node(db: Database, ctx: Context) -> None:
     placement_setup.node(db, ctx, "b", cpus=64)
     larger = InstanceRequest(cpus=3, memory_mb=64)
 
-    refusal = fork(ctx, source.uuid, larger)
+    refusal = fork(ctx, source.uuid, larger, by=FLEET)
     code, found = code_and_remedies(ctx, refusal)
 
     assert refusal.detail == "node a has no room: 2 of 4 vCPUs in use, 3 more needed"
     assert (code, actions(found)) == ("out_of_capacity", ["wait"])
     assert found[0]["node"] == "a"
-    set_scheduling(db, "a", "cordoned")
-    code, found = code_and_remedies(ctx, fork(ctx, source.uuid, InstanceRequest(cpus=1, memory_mb=64)))
+    set_scheduling(db, "a", "cordoned", by=FLEET)
+    code, found = code_and_remedies(ctx, fork(ctx, source.uuid, InstanceRequest(cpus=1, memory_mb=64), by=FLEET))
     assert (code, [one["change"] for one in found]) == ("pin_ineligible", [[{"action": "uncordon", "node": "a"}]])
 
 
 def test_fork_remedies_reflect_node_changes_after_decision(db: Database, ctx: Context) -> None:
     placement_setup.node(db, ctx, "a", cpus=4)
     source = running(ctx, {"cpus": 2})
-    late = placement_setup.overtaken(ctx, lambda: set_scheduling(db, "a", "cordoned"))
+    late = placement_setup.overtaken(ctx, lambda: set_scheduling(db, "a", "cordoned", by=FLEET))
 
-    code, found = code_and_remedies(late, fork(late, source.uuid, InstanceRequest(cpus=1, memory_mb=64)))
+    code, found = code_and_remedies(late, fork(late, source.uuid, InstanceRequest(cpus=1, memory_mb=64), by=FLEET))
 
     assert (code, [one["change"] for one in found]) == ("pin_ineligible", [[{"action": "uncordon", "node": "a"}]])
 

@@ -7,6 +7,7 @@ import pytest
 
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.nodes import node_registry
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.errors import InvalidRequest, WorkerSilent
 from fleet.model.nodes.features import Feature
@@ -74,7 +75,7 @@ def test_new_guest_gets_a_type_that_cordoned_nodes_have_too(site):
 
 def test_only_a_guest_without_memory_changes_its_type(site, newer):
     def migrate():
-        return migrate_instance(site.context, site.instance(newer))
+        return migrate_instance(site.context, site.instance(newer), by=FLEET)
 
     assert isinstance(migrate(), Refusal)
     site.stop(newer)
@@ -104,7 +105,7 @@ def test_windows_keeps_its_type_in_a_cold_move_and_an_evacuation(site, specs):
     uuid = running(site, virtual_hardware={"os": "windows", "clock": "utc", "firmware": "bios", "tpm": False})
     site.stop(uuid)
     site.work()
-    assert isinstance(migrate_instance(site.context, site.instance(uuid)), Refusal)
+    assert isinstance(migrate_instance(site.context, site.instance(uuid), by=FLEET), Refusal)
 
     site.context = replace(site.context, ask=Mock(side_effect=WorkerSilent("the node is off")))
     site.run(site.evacuate(rebuild=True))

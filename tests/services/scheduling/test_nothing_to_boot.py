@@ -1,6 +1,7 @@
 """A create warns if it has no image on a real node, or lands on a simulated node of the trial."""
 
 from fleet.ledger.nodes import node_registry
+from fleet.model.access.actor import FLEET
 from fleet.model.nodes.features import Feature
 from fleet.model.nodes.trial_node import NO_REAL_GUEST, TRIAL_LABELS
 from fleet.model.request import InstanceRequest
@@ -30,7 +31,7 @@ def test_create_and_its_dry_run_warn_of_a_simulated_node_of_the_trial(db):
     for name in ("real", "simulated"):
         node(db, context(db), name)
     node_registry.report_worker(db, "real", {"version": "libvirt 9.0", "networks": ["lan"]})
-    node_registry.update(db, "simulated", {"backend": "simulated", "labels": TRIAL_LABELS})
+    node_registry.update(db, "simulated", {"backend": "simulated", "labels": TRIAL_LABELS}, by=FLEET)
     ctx = process(db)
     unknown = "no image is called 'debian-12', so no real node can boot it; see `fleet image list`"
 
@@ -48,7 +49,7 @@ def test_dry_run_of_an_import_passes_over_a_simulated_node(db):
     for name in ("real", "simulated"):
         node(db, context(db), name)
     node_registry.report_worker(db, "real", {"version": "libvirt 9.0", "networks": ["lan"], "features": list(Feature)})
-    node_registry.update(db, "simulated", {"backend": "simulated", "labels": TRIAL_LABELS})
+    node_registry.update(db, "simulated", {"backend": "simulated", "labels": TRIAL_LABELS}, by=FLEET)
     ctx = process(db)
     body = {"cpus": 1, "memory_mb": 64, "disk_gb": 1, "virtual_hardware": {"drives": True}}
 

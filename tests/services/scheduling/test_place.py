@@ -16,6 +16,7 @@ from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes.samples import set_scheduling
 from fleet.ledger.records import events, operations
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from fleet.placement.walk import DEADLINE_SECONDS, TRIES_MIN
 from fleet.services.base.context import Context
 from fleet.services.operations.creation.create import Created, redirect
@@ -68,7 +69,7 @@ def test_admission_sees_cordon_after_ranking(db: Database) -> None:
     node(db, ctx, "x", cpus=4)
     node(db, ctx, "y", cpus=4, cpu_load_1=2.0)
 
-    assert created(overtaken(ctx, lambda: set_scheduling(db, "x", "cordoned"))).node == "y"
+    assert created(overtaken(ctx, lambda: set_scheduling(db, "x", "cordoned", by=FLEET))).node == "y"
 
 
 def test_out_of_capacity_when_all_candidates_fill_concurrently(db: Database) -> None:
@@ -186,7 +187,7 @@ def test_redirect_keeps_charged_amounts_after_overhead_change(db: Database) -> N
     ctx = context(db, instance_overhead_mb="0")
     ids = {"x": node(db, ctx, "x", cpus=4), "y": node(db, ctx, "y", cpus=4)}
     first = created(ctx, memory_mb=100)
-    cluster_config.store(db, "INSTANCE_OVERHEAD_MB", "64")
+    cluster_config.store(db, "INSTANCE_OVERHEAD_MB", "64", by=FLEET)
     ctx.configuration.forget()
     leased = operations.lease(db, first.operation_id, "worker", 60)
     assert leased is not None
@@ -216,7 +217,7 @@ def test_create_is_not_redirected_if_cluster_strategy_is_uninstalled(db: Databas
     for name in ("x", "y"):
         node(db, ctx, name, cpus=4)
     first = created(ctx)
-    cluster_config.store(db, "PLACEMENT_STRATEGY", "by-rack")
+    cluster_config.store(db, "PLACEMENT_STRATEGY", "by-rack", by=FLEET)
     ctx.configuration.forget()
     leased = operations.lease(db, first.operation_id, "worker", 60)
     assert leased is not None

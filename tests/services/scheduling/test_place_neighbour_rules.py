@@ -9,6 +9,7 @@ from fleet.ledger.nodes import node_registry
 from fleet.ledger.plan import AbortMove, Plan, SettleMove
 from fleet.ledger.records import instances
 from fleet.ledger.records.control_plane import leases
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.resources import Amounts
 from fleet.model.request import InstanceRequest, Reason
 from fleet.services.base.idempotency import RetryKey
@@ -257,14 +258,14 @@ def test_create_and_fork_go_ahead_with_a_warning_that_a_retry_repeats(db):
     request = InstanceRequest(cpus=1, memory_mb=64, **NOISY)
     key = RetryKey(namespace=NAMESPACE, key="once", digest="same")
 
-    made = create_instance(ctx, NAMESPACE, request, key)
+    made = create_instance(ctx, NAMESPACE, request, key, by=FLEET)
     assert made.warnings == (WARNING,)
-    assert create_instance(ctx, NAMESPACE, request, key) == made
+    assert create_instance(ctx, NAMESPACE, request, key, by=FLEET) == made
     assert_both_have_an_event(db, made.uuid, shy)
     assert broken(ctx) == [("shy", "placement_rules[0]", ["noisy"])]
 
     fleet_setup.delete(db, made.uuid)
-    copy = fork(ctx, shy, fork_request(instances.get(db, shy)), force=True)
+    copy = fork(ctx, shy, fork_request(instances.get(db, shy)), force=True, by=FLEET)
     assert copy.warnings == (WARNING,)
     assert_both_have_an_event(db, copy.uuid, shy)
 
@@ -276,7 +277,7 @@ def test_enforced_creates_and_forks_respect_neighbours(db):
 
     made = created(ctx, NOISY)
     pinned = refused(create(ctx, NOISY, name="pinned", placement={"node": "b"}))
-    copy = refused(fork(ctx, shy, fork_request(instances.get(db, shy))))
+    copy = refused(fork(ctx, shy, fork_request(instances.get(db, shy)), by=FLEET))
 
     assert made.node == "d"
     assert (pinned.code, copy.code) == ("affinity_unsatisfied", "affinity_unsatisfied")
@@ -291,7 +292,7 @@ def test_create_in_a_batch_gets_its_warning(db):
     ctx = fleet_of(db, "b")
     on(ctx, "b", SHY)
     bodies = [{"tags": {"role": "web"}}, {}, NOISY, {"tags": {"app": "shop"}}]
-    creates = [WaitingCreate(NAMESPACE, InstanceRequest(cpus=1, memory_mb=64, **body)) for body in bodies]
+    creates = [WaitingCreate(NAMESPACE, InstanceRequest(cpus=1, memory_mb=64, **body), by=FLEET) for body in bodies]
 
     results = create_batch(ctx, creates)
 
@@ -300,7 +301,7 @@ def test_create_in_a_batch_gets_its_warning(db):
 
 def test_batch_is_not_written_if_a_watcher_arrives_meanwhile(db):
     ctx = fleet_of(db, "b", enforce_neighbour_rules="true")
-    creates = [WaitingCreate(NAMESPACE, InstanceRequest(cpus=1, memory_mb=64, **NOISY))] * 2
+    creates = [WaitingCreate(NAMESPACE, InstanceRequest(cpus=1, memory_mb=64, **NOISY), by=FLEET)] * 2
 
     results = create_batch(overtaken(ctx, lambda: on(placement_setup.process(db), "b", SHY)), creates)
 
@@ -314,7 +315,7 @@ def test_check_lists_labels_and_rules_of_one_namespace_and_the_metric_counts_the
     assert broken(ctx) == []
 
     for name in "ab":
-        node_registry.update(db, name, {"labels": {}})
+        node_registry.update(db, name, {"labels": {}}, by=FLEET)
 
     assert broken(ctx) == [("grouped", "placement_rules[0]", []), ("picky", "placement.labels rack=r1", [])]
     assert broken_constraints(db, ctx.configuration(), "other") == []

@@ -12,6 +12,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import operations
 from fleet.ledger.records.access import namespaces
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import AdmissionOutcome, Admitted, Busy, RuleBroken
 from fleet.model.request import PlacementRequest
 from fleet.placement.rules import Constraints
@@ -53,7 +54,7 @@ def test_drafts_count_as_neighbours_and_deleting_instances_do_not(db: Database) 
     first, second = created(ctx, apart("db")), created(ctx, apart("db"))
     assert {first.node, second.node} == {"a", "b"}
     assert refused(create(ctx, apart("db"))).code == "affinity_unsatisfied"
-    delete_instance(ctx, first.uuid, None)
+    delete_instance(ctx, first.uuid, None, by=FLEET)
 
     assert created(ctx, apart("db")).node == first.node
 
@@ -73,7 +74,7 @@ def test_required_neighbour_matches_only_while_it_exists(db: Database) -> None:
     assert refused(create(ctx, WITH_WEB)).code == "affinity_unsatisfiable"
     web = created(ctx, {"tags": {"role": "web"}})
     assert {created(ctx, WITH_WEB).node for _ in range(4)} == {web.node}
-    delete_instance(ctx, web.uuid, None)
+    delete_instance(ctx, web.uuid, None, by=FLEET)
 
     assert refused(create(ctx, WITH_WEB)).code == "affinity_unsatisfiable"
 
@@ -89,7 +90,7 @@ def test_nodes_without_label_fail_both_operators_and_are_counted(db: Database) -
     last = refused(create(ctx, apart("db", within="rack")))
     assert last.counts["placement_rules"] == {"rule_label_missing": 1, "rules_not_satisfied": 1}
     assert refused(create(ctx, has)).code == "affinity_unsatisfied"
-    node_registry.update(db, "racked", {"labels": {}})
+    node_registry.update(db, "racked", {"labels": {}}, by=FLEET)
     outcome = refused(create(ctx, apart("other", within="rack")))
 
     assert outcome.code == "affinity_unsatisfied"
@@ -150,7 +151,7 @@ def test_selector_label_change_is_seen_under_lock_and_by_next_attempt(
     selector = {"placement": {"labels": {"rack": "r1"}}}
 
     def relabel() -> None:
-        node_registry.update(db, "a", {"labels": {"rack": "r3"}})
+        node_registry.update(db, "a", {"labels": {"rack": "r3"}}, by=FLEET)
 
     outcome = refused(create(overtaken(ctx, relabel), selector))
 
@@ -168,10 +169,10 @@ def test_region_or_architecture_change_is_seen_under_lock(
     db: Database, declared: dict[str, str], other: dict[str, str], field: str
 ) -> None:
     ctx, _ = fleet_of_two(db)
-    node_registry.update(db, "a", declared)
+    node_registry.update(db, "a", declared, by=FLEET)
     ctx.views.view(fresh_since=ctx.elapsed())
 
-    outcome = refused(create(overtaken(ctx, lambda: node_registry.update(db, "a", other)), declared))
+    outcome = refused(create(overtaken(ctx, lambda: node_registry.update(db, "a", other, by=FLEET)), declared))
 
     assert outcome.code == "out_of_capacity"
     assert {"node": "a", "outcome": "rulebroken", "rule": field} in walk_of(db, outcome.decision_id)
@@ -185,7 +186,10 @@ def test_label_change_is_seen_under_lock_and_by_next_attempt(db: Database, to: d
     rack = "r1" if first.node == "a" else "r2"
     moved = {"rack": rack} if to else {}
     outcome = refused(
-        create(overtaken(ctx, lambda: node_registry.update(db, free, {"labels": moved})), apart("db", within="rack"))
+        create(
+            overtaken(ctx, lambda: node_registry.update(db, free, {"labels": moved}, by=FLEET)),
+            apart("db", within="rack"),
+        )
     )
 
     assert outcome.code == "affinity_unsatisfied"
@@ -198,7 +202,7 @@ def test_labels_do_not_change_while_admission_holds_node(maria: Database) -> Non
     url = maria.url.render_as_string(hide_password=False)
     with open_transaction(maria) as conn:
         conn.exec_driver_sql(HOLD.format(node_id=ids["a"]))
-        other = Other(url, lambda db: node_registry.update(db, "a", {"labels": {"rack": "r9"}}))
+        other = Other(url, lambda db: node_registry.update(db, "a", {"labels": {"rack": "r9"}}, by=FLEET))
         other.stands(maria)
         assert node_registry.get(maria, "a").labels == {"rack": "r1"}  # type: ignore[union-attr]
     other.result()

@@ -8,6 +8,7 @@ import pytest
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes.samples import set_scheduling
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.resources import Amounts
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.request import Reason
@@ -100,7 +101,7 @@ def test_named_destination_needs_capacity_and_eligible_state(db: Database, ctx: 
     placement_setup.node(db, ctx, "small", cpus=2)
     placement_setup.node(db, ctx, "shut")
     placement_setup.node(db, ctx, "free")
-    set_scheduling(db, "shut", "cordoned")
+    set_scheduling(db, "shut", "cordoned", by=FLEET)
 
     full = refused(choose_destination(ctx, made.uuid, node="small"))
     assert (full.code, full.stage) == ("out_of_capacity", "sufficient_idle_cpu")
@@ -121,7 +122,7 @@ def test_no_room_at_listed_destinations_marks_nothing_full(db: Database, ctx: Co
     made = running(ctx, {"cpus": 4})
     placement_setup.node(db, ctx, "small", cpus=2)
     placement_setup.node(db, ctx, "free")
-    set_scheduling(db, "a", "draining")
+    set_scheduling(db, "a", "draining", by=FLEET)
 
     full = refused(choose_destination(ctx, made.uuid, destinations=["small"]))
     assert (full.code, full.stage) == ("out_of_capacity", "sufficient_idle_cpu")
@@ -208,7 +209,7 @@ def test_concurrent_delete_wins_over_migration(db: Database, ctx: Context) -> No
 
     def overtaken(point: str) -> None:
         if point == "place_after_decide":
-            delete_instance(ctx, made.uuid, None)
+            delete_instance(ctx, made.uuid, None, by=FLEET)
 
     with pytest.raises(Conflict, match="deleted"):
         choose_destination(replace(ctx, fault=overtaken), made.uuid)

@@ -8,6 +8,7 @@ import pytest
 
 from fleet.ledger.capacity import charges
 from fleet.ledger.db.database import Database
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.resources import Amounts
 from fleet.model.errors import InvalidRequest
 from fleet.model.hardware.gpu_inventory import GpuRequest
@@ -87,6 +88,6 @@ def test_instance_with_gpus_cannot_be_forked(db: Database, ctx: Context) -> None
     one = running(ctx, ASKED)
 
     with pytest.raises(InvalidRequest, match="with GPUs cannot be forked"):
-        fork(ctx, one.uuid, body(), force=True)
+        fork(ctx, one.uuid, body(), force=True, by=FLEET)
     assert list(bound(db).values()) == [one.uuid]
     fleet_setup.assert_exact(db)

@@ -7,6 +7,7 @@ import pytest
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes.samples import set_scheduling
 from fleet.ledger.records import instances
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.resources import Amounts
 from fleet.model.errors import Conflict, InvalidRequest, NotFound
 from fleet.services.base.context import Context
@@ -45,10 +46,10 @@ def test_instance_grows_in_place_when_increase_fits(db: Database, ctx: Context) 
 def test_resize_grows_on_its_cordoned_node_and_not_on_its_draining_one(db: Database, ctx: Context) -> None:
     ids = {name: placement_setup.node(db, ctx, name) for name in ("a", "b")}
     made = running(ctx, {"placement": {"node": "a"}})
-    set_scheduling(db, "a", "cordoned")
+    set_scheduling(db, "a", "cordoned", by=FLEET)
     assert chosen(resize(ctx, made.uuid, Amounts(2, 64, 0))).node == "a"
 
-    set_scheduling(db, "a", "draining")
+    set_scheduling(db, "a", "draining", by=FLEET)
     refusal = placement_setup.refused(resize(ctx, made.uuid, Amounts(3, 64, 0)))
     # The instance is pinned to its node, so it cannot move.
     assert refusal.code == "pin_ineligible"
@@ -56,8 +57,8 @@ def test_resize_grows_on_its_cordoned_node_and_not_on_its_draining_one(db: Datab
 
     free = running(ctx, {})
     assert free.node == "b"
-    set_scheduling(db, "b", "draining")
-    set_scheduling(db, "a", "enabled")
+    set_scheduling(db, "b", "draining", by=FLEET)
+    set_scheduling(db, "a", "enabled", by=FLEET)
     placed = chosen(resize(ctx, free.uuid, Amounts(2, 64, 0)))
     assert (placed.node_id, placed.moves) == (ids["a"], True)
     fleet_setup.assert_exact(db)

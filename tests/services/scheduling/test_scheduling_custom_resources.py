@@ -1,6 +1,7 @@
 """Custom resources in every use case that counts vCPUs, on a real ledger."""
 
 import json
+from functools import partial
 
 import pytest
 
@@ -10,6 +11,7 @@ from fleet.ledger.nodes import drains, node_registry, supplies
 from fleet.ledger.plan import AddCharge, Plan
 from fleet.ledger.records import events, instances, operations
 from fleet.ledger.records.requests import waiting
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.resources import Amounts
 from fleet.model.capacity.supply import Need
 from fleet.model.errors import Conflict, InvalidRequest
@@ -102,7 +104,10 @@ def test_undeclared_name_is_invalid(ctx):
 
 
 @pytest.mark.matrix
-@pytest.mark.parametrize("ask", [create_instance, explain, capacity, make_room.preview, make_room.create])
+@pytest.mark.parametrize(
+    "ask",
+    [partial(create_instance, by=FLEET), explain, capacity, make_room.preview, partial(make_room.create, by=FLEET)],
+)
 def test_misspelled_name_is_invalid_with_the_amount_0_too(ctx, ask):
     node(ctx, "n1", licence=1)
 
@@ -115,7 +120,7 @@ def test_batch_checks_and_drops_amounts_of_0(db, ctx):
     misspelled = InstanceRequest(cpus=1, memory_mb=64, custom_resources={"license": 0})
     requests = (misspelled, request(0), request(0))
 
-    alone, *made = create_batch(ctx, [WaitingCreate(NAMESPACE, one) for one in requests])
+    alone, *made = create_batch(ctx, [WaitingCreate(NAMESPACE, one, by=FLEET) for one in requests])
 
     assert ["custom_resources" in instances.get(db, one.uuid).request for one in made] == [False, False]
     with pytest.raises(InvalidRequest, match="did you mean licence"):
@@ -127,7 +132,7 @@ def test_resize_gives_back_what_no_node_declares_any_more(db, ctx):
     uuid = running(ctx, licences(1)).uuid
     set_counts(ctx, "n1", licence=None)
 
-    resize_instance(ctx, uuid, {}, resources={"licence": 0})
+    resize_instance(ctx, uuid, {}, resources={"licence": 0}, by=FLEET)
 
     assert instances.get(db, uuid).custom_resources == {}
 
@@ -147,7 +152,7 @@ def test_resize_refuses_a_misspelled_name(ctx, amount):
     with pytest.raises(InvalidRequest, match="did you mean licence"):
         explain_again(ctx, uuid, Reason.RESIZE, resources={"license": amount})
     with pytest.raises(InvalidRequest, match="did you mean licence"):
-        resize_instance(ctx, uuid, {}, resources={"license": amount})
+        resize_instance(ctx, uuid, {}, resources={"license": amount}, by=FLEET)
 
 
 def test_remedies_combine_two_resources(ctx):
@@ -173,7 +178,7 @@ def test_batch_sees_what_its_earlier_creates_take(db, ctx):
     node(ctx, "n1", licence=2)
     node(ctx, "n2", licence=1)
 
-    results = create_batch(ctx, [WaitingCreate(NAMESPACE, request(1))] * 4)
+    results = create_batch(ctx, [WaitingCreate(NAMESPACE, request(1), by=FLEET)] * 4)
 
     assert used(db) == {"n1": 2, "n2": 1}
     for made in results[:3]:
@@ -241,11 +246,11 @@ def test_fork_needs_its_own(db, ctx):
     node(ctx, "n1", licence=2)
     source = instances.get(db, running(ctx, licences(1)).uuid)
 
-    fork.fork(ctx, source.uuid, fork.fork_request(source))
-    refusal = refused(fork.fork(ctx, source.uuid, fork.fork_request(source, "second")))
+    fork.fork(ctx, source.uuid, fork.fork_request(source), by=FLEET)
+    refusal = refused(fork.fork(ctx, source.uuid, fork.fork_request(source, "second"), by=FLEET))
     assert "2 of 2 licence in use" in refusal.detail
     assert refusal.remedies()
-    fork.fork(ctx, source.uuid, fork.fork_request(source, "forced"), force=True)
+    fork.fork(ctx, source.uuid, fork.fork_request(source, "forced"), force=True, by=FLEET)
 
     assert used(db) == {"n1": 3}
     assert [payload["custom_resources"] for payload in payloads(db, fork.FORCED)] == [{"licence": 1}]
@@ -259,8 +264,8 @@ def test_resize_in_place(db, ctx, amount, cpus, external):
     body = {"cpus": 2, "custom_resources": {"licence": 2, "gbit": 1}, "external": external}
     before = instances.get(db, (created if external else running)(ctx, body).uuid)
 
-    first = resize_instance(ctx, before.uuid, {"cpus": cpus}, resources={"licence": amount})
-    again = resize_instance(ctx, before.uuid, {"cpus": cpus}, resources={"licence": amount})
+    first = resize_instance(ctx, before.uuid, {"cpus": cpus}, resources={"licence": amount}, by=FLEET)
+    again = resize_instance(ctx, before.uuid, {"cpus": cpus}, resources={"licence": amount}, by=FLEET)
 
     after = instances.get(db, before.uuid)
     assert after.custom_resources == {"gbit": 1} | ({"licence": amount} if amount else {})
@@ -275,10 +280,10 @@ def test_resize_moves_for_a_resource_and_applies_when_it_arrives(db, ctx):
     node(ctx, "n2", licence=3)
     assert explain_again(ctx, uuid, Reason.RESIZE, resources={"licence": 4}).decision.refused
 
-    resizing = resize_instance(ctx, uuid, {}, resources={"licence": 3})
+    resizing = resize_instance(ctx, uuid, {}, resources={"licence": 3}, by=FLEET)
 
     assert (resizing.migrates, used(db)) == (True, {"n1": 1, "n2": 3})
-    assert resize_instance(ctx, uuid, {}, resources={"licence": 3}).operation_id == resizing.operation_id
+    assert resize_instance(ctx, uuid, {}, resources={"licence": 3}, by=FLEET).operation_id == resizing.operation_id
     assert instances.get(db, uuid).custom_resources == {"licence": 1}
     arrived(db, uuid)
     assert (instances.get(db, uuid).custom_resources, used(db)) == ({"licence": 3}, {"n2": 3})
@@ -292,9 +297,9 @@ def test_lowered_count_takes_nothing_from_an_instance(db, ctx, count):
     set_counts(ctx, "n1", licence=count)
 
     assert refused(create(ctx, licences(1)))
-    assert resize_instance(ctx, uuid, {"cpus": 2}).node == "n1"
+    assert resize_instance(ctx, uuid, {"cpus": 2}, by=FLEET).node == "n1"
     assert used(db) == {"n1": 3}
-    assert resize_instance(ctx, uuid, {"cpus": 3}, resources={"licence": 2}).node == "n1"
+    assert resize_instance(ctx, uuid, {"cpus": 3}, resources={"licence": 2}, by=FLEET).node == "n1"
     fleet_setup.assert_exact(db, over_limit=["n1"])
 
 
@@ -479,7 +484,7 @@ def test_survive_keeps_a_licence_for_the_restart(db):
     stored = decisions.record(ctx, decisions.get(ctx, refusal.decision_id, None))
     assert stored["remedies"][0]["advice"] == "Ask for no licence."
     assert explain(ctx, NAMESPACE, request(1)).charged_to["refuses"]
-    assert refused(resize_instance(ctx, first.uuid, {}, resources={"licence": 2})).stage == "failure_reserve"
+    assert refused(resize_instance(ctx, first.uuid, {}, resources={"licence": 2}, by=FLEET)).stage == "failure_reserve"
     created(ctx)
 
 

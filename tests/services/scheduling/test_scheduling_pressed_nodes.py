@@ -5,6 +5,7 @@ import pytest
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import instances
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from fleet.model.request import InstanceRequest
 from fleet.services.operations.creation.create_batch import WaitingCreate, create_batch
 from fleet.services.operations.creation.wait_queue import WaitQueue
@@ -26,8 +27,8 @@ PRESS = """
 @pytest.fixture
 def site(site_on_emptied_ledger):
     site = site_on_emptied_ledger
-    cluster_config.store(site.db, "PRESSURE_SECONDS", "3600")
-    cluster_config.store(site.db, "SCHEDULER_CACHE_TIMEOUT", "0")
+    cluster_config.store(site.db, "PRESSURE_SECONDS", "3600", by=FLEET)
+    cluster_config.store(site.db, "SCHEDULER_CACHE_TIMEOUT", "0", by=FLEET)
     site.context.configuration.forget()
     site.carry_out(site.create("web", tags={"role": "web"}, placement={"node": "n2"}).operation_id)
     return site
@@ -36,7 +37,7 @@ def site(site_on_emptied_ledger):
 def press(site, *, calm_slots):
     """Leave `n2`, and `n3` with a load over its target and room for so many guests."""
     site.schedule("cordoned", "n4")
-    node_registry.update(site.db, "n3", {"max_instances": calm_slots})
+    node_registry.update(site.db, "n3", {"max_instances": calm_slots}, by=FLEET)
     site.publish("n3", cpu_load_1=500, storage="nfs")
     execute(site.db, PRESS)
     site.publish("n2", pressure_memory=0, storage="nfs")
@@ -79,7 +80,7 @@ def test_batch(site, body):
     site.schedule("cordoned", "n1")
     press(site, calm_slots=2)
     request = InstanceRequest.model_validate({"cpus": 1, "memory_mb": 64, **body})
-    made = create_batch(site.context, [WaitingCreate("system", request)] * 3)
+    made = create_batch(site.context, [WaitingCreate("system", request, by=FLEET)] * 3)
     created = [answer() if callable(answer) else answer for answer in made]  # some continue alone
     assert sorted(one.node for one in created) == ["n2", "n3", "n3"]
 

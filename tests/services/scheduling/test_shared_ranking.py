@@ -9,6 +9,7 @@ from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import instances
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.history import decisions
+from fleet.model.access.actor import FLEET
 from fleet.model.request import InstanceRequest, PlacementRequest
 from fleet.model.scheduling.backtest import BacktestRequest
 from fleet.model.scheduling.walk_outcome import WalkOutcome
@@ -34,7 +35,7 @@ def fleet(db, count=NODES, **config):
 
 
 def waiting(namespace=NAMESPACE, **body):
-    return WaitingCreate(namespace, InstanceRequest.model_validate({"cpus": 1, "memory_mb": 64, **body}))
+    return WaitingCreate(namespace, InstanceRequest.model_validate({"cpus": 1, "memory_mb": 64, **body}), by=FLEET)
 
 
 def placed(ctx, creates):
@@ -152,7 +153,7 @@ def test_gpus_are_not_plain():
 def test_creates_with_a_custom_resource_share_a_ranking_and_the_next_sees_what_they_took(db):
     ctx, _ = fleet(db)
     for number in range(NODES):
-        node_registry.update(db, f"n{number}", {"custom_resources": {"licence": 1}})
+        node_registry.update(db, f"n{number}", {"custom_resources": {"licence": 1}}, by=FLEET)
 
     rows = placed(ctx, [waiting(custom_resources={"licence": 1})] * 7)
 

@@ -3,6 +3,7 @@
 import pytest
 
 from fleet.ledger.records import instances
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.resources import Amounts
 from fleet.model.instances.update import InstanceUpdate
 from fleet.model.request import InstanceRequest
@@ -96,9 +97,9 @@ def test_fork_is_refused_unless_forced_and_resize_moves_away(db):
     small = on(ctx, "c", 2)
     copy = InstanceRequest(cpus=1, memory_mb=64)
 
-    assert refused(fork(ctx, small, copy)).stage == "failure_reserve"
+    assert refused(fork(ctx, small, copy, by=FLEET)).stage == "failure_reserve"
     assert chosen(resize(ctx, small, Amounts(3, 64))).node in "bd"
-    assert isinstance(fork(ctx, on(ctx, "b", 1), InstanceRequest(cpus=9, memory_mb=64), force=True), Created)
+    assert isinstance(fork(ctx, on(ctx, "b", 1), InstanceRequest(cpus=9, memory_mb=64), force=True, by=FLEET), Created)
 
 
 def test_resize_that_would_strand_itself_is_refused(db):
@@ -114,9 +115,10 @@ def test_resize_that_would_strand_itself_is_refused(db):
 def test_batch_is_proven_as_a_whole(db):
     ctx = large_guest_with_two_ways_out(db)
     creates = [
-        WaitingCreate(NAMESPACE, InstanceRequest(cpus=3, memory_mb=64, placement={"node": name})) for name in "bc"
+        WaitingCreate(NAMESPACE, InstanceRequest(cpus=3, memory_mb=64, placement={"node": name}), by=FLEET)
+        for name in "bc"
     ]
-    small = [WaitingCreate(NAMESPACE, InstanceRequest(cpus=1, memory_mb=64, placement={"node": "d"}))] * 2
+    small = [WaitingCreate(NAMESPACE, InstanceRequest(cpus=1, memory_mb=64, placement={"node": "d"}), by=FLEET)] * 2
 
     first, second = (result() for result in create_batch(ctx, creates))
 
@@ -146,10 +148,10 @@ def test_instance_without_a_second_node_gets_a_warning_and_blocks_nobody(db):
     key = RetryKey(namespace=NAMESPACE, key="key", digest="digest")
 
     assert explain(ctx, NAMESPACE, request).warnings == (survival.WARNING,)
-    alone = create_instance(ctx, NAMESPACE, request, key)
+    alone = create_instance(ctx, NAMESPACE, request, key, by=FLEET)
     others = [created(ctx, placement={"node": name}) for name in ("a", "special")]
 
-    assert alone.warnings == create_instance(ctx, NAMESPACE, request, key).warnings == (survival.WARNING,)
+    assert alone.warnings == create_instance(ctx, NAMESPACE, request, key, by=FLEET).warnings == (survival.WARNING,)
     assert others[1].warnings == ()
     assert chosen(resize(ctx, on(ctx, "special", 1, placement={"labels": {"disk": "nvme"}}), Amounts(2, 64))).warnings
     assert survival.UNPROTECTED in messages(db, alone.uuid)
@@ -167,7 +169,7 @@ def test_replica_that_only_siblings_strand_is_admitted_with_a_warning(db, rules)
 
     assert explain(ctx, NAMESPACE, request).warnings == (survival.REPLICA_WARNING,)
     for _ in range(2):
-        assert create_instance(ctx, NAMESPACE, request, key).warnings == (survival.REPLICA_WARNING,)
+        assert create_instance(ctx, NAMESPACE, request, key, by=FLEET).warnings == (survival.REPLICA_WARNING,)
     assert created(ctx).warnings == ()
 
 
@@ -208,7 +210,9 @@ def test_update_that_strands_an_instance_warns(db, dry_run):
     uuid = on(ctx, "special", 1)
 
     def warnings(**wanted):
-        return update_instance(ctx, uuid, None, InstanceUpdate.model_validate({**wanted, "dry_run": dry_run})).warnings
+        return update_instance(
+            ctx, uuid, None, InstanceUpdate.model_validate({**wanted, "dry_run": dry_run}), by=FLEET
+        ).warnings
 
     assert warnings(tags={"role": "web"}) == []
     assert warnings(tags={"role": "db"}) == [survival.UPDATE_WARNINGS[survival.Unproven.STRANDS_ANOTHER]]
@@ -221,7 +225,7 @@ def test_create_sees_an_update_of_another_process(db):
     uuid = on(ctx, "a", 1)
     on(ctx, "b", 1, tags={"role": "db"})
     update_instance(
-        placement_setup.process(db), uuid, None, InstanceUpdate.model_validate({"placement_rules": [APART]})
+        placement_setup.process(db), uuid, None, InstanceUpdate.model_validate({"placement_rules": [APART]}), by=FLEET
     )
 
     assert refused(create(ctx, tags={"role": "db"}, placement={"node": "c"})).stage == "failure_reserve"

@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from fleet.ledger.nodes import node_registry
+from fleet.model.access.actor import FLEET
 from fleet.services.monitoring.rule_check import broken_constraints
 from fleet.services.operations.deletion.delete import delete_instance
 from fleet.services.operations.engine.cancel import cancel
@@ -26,7 +27,7 @@ NEEDS_DB = {"placement_rules": [{"resource": "virtual_machine", "operator": "has
 def mutual(site, count=2, **fields):
     (first,) = site.fill(1, tags=["app"])
     uuids = site.fill(count, **TOGETHER, **fields)
-    delete_instance(site.context, first, None)
+    delete_instance(site.context, first, None, by=FLEET)
     site.work()
     return uuids
 
@@ -63,7 +64,7 @@ def broken(site):
 
 def give_gpus(site, **counts):
     for name, count in counts.items():
-        node_registry.update(site.db, name, {"gpu_count": count, "gpu_kind": "a100"})
+        node_registry.update(site.db, name, {"gpu_count": count, "gpu_kind": "a100"}, by=FLEET)
 
 
 def kill_destination(site, name):
@@ -160,7 +161,7 @@ def test_deleted_member_releases_waiting_companions(site):
     limit(site, 1, 1, 1)
     task = site.run(site.drain(), 1)
 
-    delete_instance(site.context, web, None)
+    delete_instance(site.context, web, None, by=FLEET)
 
     assert (finish(site, task).state, site.instance(db).node in OTHERS) == ("done", True)
 
@@ -172,7 +173,7 @@ def test_cancelled_drain_releases_the_members_that_have_not_arrived(site, arrive
     for operation in operations_of(task, uuids[:arrived]):
         carry_on(site, operation)
 
-    steps.cancel(site.context, task.id)
+    steps.cancel(site.context, task.id, by=FLEET)
     site.work()
 
     assert (site.status(), site.differences()) == (("enabled", 0), [])
@@ -184,7 +185,7 @@ def test_member_whose_migration_an_operator_cancels_is_not_tried_again(site):
     db, web = chain(site)
     task = site.step(site.drain(destinations=["n2"]))
 
-    cancel(site.context, site.operation(*operations_of(task, [db])))
+    cancel(site.context, site.operation(*operations_of(task, [db])), by=FLEET)
     task = finish(site, task)
 
     assert (task.state, task.reason) == ("failed", "these instances could not move: i0")
@@ -198,7 +199,7 @@ def test_member_that_is_deleted_on_its_way_leaves_nothing_behind(site, steps_don
     for _ in range(steps_done):
         site.carry_out(*operations_of(task, [deleted]))
 
-    delete_instance(site.context, deleted, None)
+    delete_instance(site.context, deleted, None, by=FLEET)
     task = finish(site, task)
     site.work()
 
@@ -210,7 +211,7 @@ def test_member_waits_for_another_neighbour_if_the_required_one_is_deleted(site)
     db, web = chain(site)
     task = site.drain()
 
-    delete_instance(site.context, db, None)
+    delete_instance(site.context, db, None, by=FLEET)
     task = finish(site, task)
     assert (task.state, task.progress["waiting"]) == ("running", 1)
 
@@ -286,7 +287,7 @@ def test_evacuation_reserves_gpus_for_all_members_or_none(site):
 
 def test_members_spread_over_a_rack_if_no_node_takes_all(site):
     for name, rack in (("n1", "a"), ("n2", "a"), ("n3", "b"), ("n4", "b")):
-        node_registry.update(site.db, name, {"labels": {"rack": rack}})
+        node_registry.update(site.db, name, {"labels": {"rack": rack}}, by=FLEET)
     limit(site, 1, 1, 1)
     site.fill(1, tags={"role": "db"})
     uuids = site.fill(1, placement_rules=[{**NEEDS_DB["placement_rules"][0], "within": "rack"}])

@@ -13,6 +13,7 @@ from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records import operations
 from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.task_state import tasks
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict, InvalidRequest, NodeNotFound
 from fleet.model.tasks.task import TaskKind, TaskState
 from fleet.queue.jobs import NOTICE, WakeUp
@@ -64,7 +65,7 @@ def test_preview_is_cumulative_and_writes_nothing(site: DrainRig) -> None:
 
 
 def test_preview_says_when_it_lowers_the_parallel_moves(site: DrainRig) -> None:
-    node_registry.register(site.db, NodeIn(name="real", declared={"backend": "libvirt"}))
+    node_registry.register(site.db, NodeIn(name="real", declared={"backend": "libvirt"}), by=FLEET)
     lowered, kept = (drain.preview(site.context, name, parallel=9) for name in ("real", "n1"))
     assert (lowered.details["parallel"], kept.details["parallel"], kept.reason) == (4, 9, "")
     assert "lowered from 9 to 4" in lowered.reason
@@ -126,7 +127,7 @@ def test_drain_survives_a_reboot_a_deploy_and_a_new_leader(site: DrainRig) -> No
     site.elect()
     later = site.run(task, 1)
     assert later.moves[1].why == "node n1 does not respond"
-    node_registry.register(site.db, NodeIn(name="n1", declared={"backend": "simulated"}))
+    node_registry.register(site.db, NodeIn(name="n1", declared={"backend": "simulated"}), by=FLEET)
     site.publish()
 
     with pytest.raises(Conflict):  # the former leader
@@ -141,7 +142,7 @@ def test_cancel_releases_everything_and_fences_a_running_step(site: DrainRig) ->
     site.limit("n2", 1)
     task = site.step(site.drain(destinations=["n2"]))
 
-    cancelled = steps.cancel(site.context, task.id)
+    cancelled = steps.cancel(site.context, task.id, by=FLEET)
     with pytest.raises(Conflict):
         steps.migrate(site.context, task, task.moves[1], None)
 
@@ -154,14 +155,14 @@ def test_node_is_told_that_its_drain_has_ended(site: DrainRig) -> None:
     site.fill(1)
     task = site.drain()
     woken = []
-    steps.cancel(replace(site.context, wake=woken.append), task.id)
+    steps.cancel(replace(site.context, wake=woken.append), task.id, by=FLEET)
 
     assert woken == [WakeUp(NOTICE, site.as_node("n1").scope.node_id)]
 
 
 def test_drain_keeps_the_labels_of_the_create(site: DrainRig) -> None:
     for name in ("n1", "n3"):
-        node_registry.update(site.db, name, {"labels": {"tier": "gold"}})
+        node_registry.update(site.db, name, {"labels": {"tier": "gold"}}, by=FLEET)
     site.fill(2, placement={"labels": {"tier": "gold"}})
     site.limit("n3", 1)
 
@@ -232,8 +233,8 @@ def test_drain_follows_instances_that_come_and_go(site: DrainRig) -> None:
     (deleted,) = site.fill(1)
     planned = drain.preview(site.context, "n1")
     site.fill(1)
-    task = drain.start(site.context, planned)
-    deleting = delete_instance(site.context, deleted, None)
+    task = drain.start(site.context, planned, by=FLEET)
+    deleting = delete_instance(site.context, deleted, None, by=FLEET)
     task = site.run(task, 2)
     assert [move.state for move in task.moves] == ["waiting", "done"]
 
@@ -305,7 +306,7 @@ def test_second_drain_and_bad_destinations_change_nothing(site: DrainRig) -> Non
     planned = drain.preview(site.context, "n1")
 
     with ThreadPoolExecutor(2) as pool:
-        racing = [pool.submit(drain.start, site.context, planned) for _ in range(2)]
+        racing = [pool.submit(drain.start, site.context, planned, by=FLEET) for _ in range(2)]
 
     (task,) = tasks.listing(site.db, 10)
     (refused,) = filter(None, (one.exception() for one in racing))

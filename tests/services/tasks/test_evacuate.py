@@ -9,6 +9,7 @@ from fleet.agent.node.questions import answer_question
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import operations
 from fleet.ledger.records.task_state import tasks
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import DomainState
 from fleet.model.errors import Conflict, WorkerSilent
 from fleet.model.lifecycle import OperationKind
@@ -77,7 +78,7 @@ def test_stopped_instances_hold_their_capacity_and_are_named(site: Outage) -> No
     assert after is not None
     assert (after.used, {ledger_state(site, uuid) for uuid in uuids}) == (before.used, {("stopped", "n1", 1)})
     request = InstanceRequest.model_validate({"name": "new", "cpus": 1, "memory_mb": 512, "disk_gb": 1, **ON_N1})
-    assert isinstance(create_instance(site.context, "system", request), Refusal)
+    assert isinstance(create_instance(site.context, "system", request, by=FLEET), Refusal)
     with pytest.raises(Conflict) as refused:
         nodes.remove(site.db, "n1", ADMIN)
     assert len(refused.value.extra["instances"]) == 6
@@ -121,7 +122,7 @@ def test_instances_with_local_disks_stay_lost_until_their_node_returns(site: Out
     web, stopped, deleting, deleted_later = site.fill(4)
     creating, external = site.create("new", **ON_N1).uuid, site.create("ext", external=True, **ON_N1).uuid
     site.stop(stopped)
-    delete_instance(site.context, deleting, None)
+    delete_instance(site.context, deleting, None, by=FLEET)
 
     task = site.run(site.evacuate())
 
@@ -131,7 +132,7 @@ def test_instances_with_local_disks_stay_lost_until_their_node_returns(site: Out
         ("deleted", 0),
         ("running", 1),
     ]
-    assert delete_instance(site.context, deleted_later, None).state == "deleted"
+    assert delete_instance(site.context, deleted_later, None, by=FLEET).state == "deleted"
     site.driver("n1").stop(web)
     site.revive()
     assert site.states("n1") == {"i0": "running", "i1": "shut_off"}
@@ -141,7 +142,7 @@ def test_instances_with_local_disks_stay_lost_until_their_node_returns(site: Out
 
 def test_later_rebuild_gets_new_gpus_and_avoids_failing_node(site: Outage) -> None:
     for name in ("n1", "n2", "n3"):
-        node_registry.update(site.db, name, {"gpu_count": 1, "gpu_kind": "a100"})
+        node_registry.update(site.db, name, {"gpu_count": 1, "gpu_kind": "a100"}, by=FLEET)
     uuid = running(site, gpus=1).uuid
     site.run(site.evacuate())
     task = site.step(site.evacuate(rebuild=True))
@@ -156,7 +157,7 @@ def test_later_rebuild_gets_new_gpus_and_avoids_failing_node(site: Outage) -> No
 
 def test_pending_resize_takes_effect_on_the_new_node(site: Outage) -> None:
     uuid = running(site).uuid
-    resize_instance(site.context, uuid, {"cpus": 2, "memory_mb": 256, "disk_gb": 5})
+    resize_instance(site.context, uuid, {"cpus": 2, "memory_mb": 256, "disk_gb": 5}, by=FLEET)
     site.run(site.evacuate(rebuild=True))
     assert (site.instance(uuid).size, site.instance(uuid).next_size) == ((2, 256, 1), {})
 
@@ -164,7 +165,7 @@ def test_pending_resize_takes_effect_on_the_new_node(site: Outage) -> None:
 def test_resize_that_the_fence_cancelled_is_not_charged_after_the_return(site: Outage) -> None:
     uuid = running(site).uuid
     before = site.instance(uuid).size
-    resize_instance(site.context, uuid, {"cpus": 2, "disk_gb": 5})
+    resize_instance(site.context, uuid, {"cpus": 2, "disk_gb": 5}, by=FLEET)
     site.run(site.evacuate())
     site.revive()
     assert (site.instance(uuid).size, site.instance(uuid).next_size, site.differences()) == (before, {}, [])
@@ -178,7 +179,7 @@ def test_node_that_returns_during_evacuation_keeps_only_unmoved_instances(site: 
     assert [move.state for move in task.moves] == ["planned", "waiting"]
     site.step(task)
     with pytest.raises(Conflict, match="being evacuated"):
-        delete_instance(site.context, moving, None)
+        delete_instance(site.context, moving, None, by=FLEET)
 
     site.revive()
     site.work()
@@ -194,7 +195,7 @@ def test_move_that_ends_early_leaves_the_instance_lost(site: Outage, cause: str)
     task = site.step(site.evacuate(rebuild=True))
     destination = task.moves[0].destination or ""
     if cause == "cancel":
-        steps.cancel(site.context, task.id)
+        steps.cancel(site.context, task.id, by=FLEET)
     elif cause == "silent worker":
         execute(site.db, "UPDATE task_moves SET retry_at = 0")
         site.step(task)
@@ -216,7 +217,7 @@ def test_saved_memory_is_discarded_after_a_boot_on_a_dead_destination(site: Outa
     site.publish("n1", "n2", storage="nfs")
     uuid = running(site, sleep_after_idle_seconds=60).uuid
     site.carry_out(*idle(site, uuid))
-    change_power(site.context, uuid, None, OperationKind.START)
+    change_power(site.context, uuid, None, OperationKind.START, by=FLEET)
     site.set_faults("n2", {"script": [{"call": "create", "nth": 1, "fault": "timed_out", "effect": "done"}]})
     task = site.run(site.evacuate(), rounds=1)
     assert site.states("n2") == {"web": "running"}
@@ -224,7 +225,7 @@ def test_saved_memory_is_discarded_after_a_boot_on_a_dead_destination(site: Outa
         lost_node.give_up(site.context, "n2", ADMIN)
     else:
         site.run(site.evacuate("n2"))
-    steps.cancel(site.context, task.id)
+    steps.cancel(site.context, task.id, by=FLEET)
     if cause == "source fenced twice":
         site.publish("n1", storage="nfs")
         returned_instances.resume_returned(site.context)
@@ -246,7 +247,7 @@ def test_cancel_does_not_abandon_domain_whose_answer_was_lost(site: Outage) -> N
     for name in OTHERS:
         site.set_faults(name, {"script": [{"call": "create", "nth": 1, "fault": "timed_out", "effect": "done"}]})
     task = site.run(site.evacuate(rebuild=True), rounds=1)
-    steps.cancel(site.context, task.id)
+    steps.cancel(site.context, task.id, by=FLEET)
     site.revive()
     site.work()
     assert_made_once(site, uuid)
@@ -288,8 +289,8 @@ def test_migration_between_two_dead_nodes_ends_once_both_are_fenced(site: Outage
     source = site.run(site.evacuate(rebuild=True), rounds=2)
     assert ledger_state(site, uuid) == ("running", "n1", 2)
     destination = site.step(site.evacuate("n2"))
-    steps.cancel(site.context, source.id)
-    steps.cancel(site.context, site.step(site.evacuate()).id)
+    steps.cancel(site.context, source.id, by=FLEET)
+    steps.cancel(site.context, site.step(site.evacuate()).id, by=FLEET)
     assert ledger_state(site, uuid) == ("running", "n1", 2)
 
     assert (site.run(site.evacuate(rebuild=True)).state, site.run(destination).state) == ("done", "done")
@@ -303,7 +304,7 @@ def test_snapshot_ends_a_migration_between_two_dead_nodes_and_no_other_guest_los
     (bystander,) = site.fill(1)
     uuid = running(site).uuid
     snapshot = taken(site, uuid)
-    site.carry_out(migrate_instance(site.context, site.instance(uuid), "n2").operation_id)
+    site.carry_out(migrate_instance(site.context, site.instance(uuid), "n2", by=FLEET).operation_id)
     site.kill("n2")
     source = site.run(site.evacuate(snapshots={uuid: snapshot.uuid}), rounds=2)
     assert [move.why for move in source.having(MoveState.WAITING)] == [evacuate.UNFINISHED_MOVE]
@@ -384,7 +385,7 @@ def test_shared_disk_is_not_called_intact_if_the_guest_may_have_run_on_another(s
 
 def test_delete_behind_a_migration_reaches_the_fenced_destination(site: Outage) -> None:
     uuid = migrating(site, 2).uuid
-    delete_instance(site.context, uuid, None)
+    delete_instance(site.context, uuid, None, by=FLEET)
     site.run(site.evacuate("n2"))
     site.revive("n2")
     assert (site.homes(uuid), site.charges(uuid), operations.unfinished(site.db, uuid)) == ([], [], [])
@@ -411,7 +412,7 @@ def test_sleeping_adopted_and_forking_instances(site: Outage, rebuild: bool) -> 
     sleeper = running(site, sleep_after_idle_seconds=60).uuid
     site.carry_out(*idle(site, sleeper))
     adopted = put(site, "n1", foreign("mail")).uuid
-    adopt(site.context, "n1", "mail")
+    adopt(site.context, "n1", "mail", by=FLEET)
     copy = forked(site, sleeper).uuid
 
     assert site.run(site.evacuate(rebuild=rebuild)).state == "done"
@@ -432,8 +433,8 @@ def test_sleeping_adopted_and_forking_instances(site: Outage, rebuild: bool) -> 
     ],
 )
 def test_instance_that_must_leave_the_room_to_another_names_what_is_short(site: Outage, of_destination, short) -> None:
-    node_registry.update(site.db, "n1", {"custom_resources": {"seat": 2, "gbit": 2}})
-    node_registry.update(site.db, "n2", of_destination)
+    node_registry.update(site.db, "n1", {"custom_resources": {"seat": 2, "gbit": 2}}, by=FLEET)
+    node_registry.update(site.db, "n2", of_destination, by=FLEET)
     site.publish("n1", "n2")
     site.fill(2, custom_resources={"seat": 1, "gbit": 1})
     site.kill("n1")

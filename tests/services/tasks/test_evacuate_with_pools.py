@@ -6,6 +6,7 @@ import pytest
 
 from fleet.ledger.records import events, operations
 from fleet.ledger.records.snapshots import descents
+from fleet.model.access.actor import FLEET
 from fleet.model.data_disks import as_stored
 from fleet.model.disks import Disk
 from fleet.model.errors import Conflict
@@ -88,7 +89,7 @@ def lose_destination(site: Outage) -> str:
     (move,) = task.moves
     with pytest.raises(Died):
         site.carry_out(move.operation_id, fault=die)
-    steps.cancel(site.context, task.id)
+    steps.cancel(site.context, task.id, by=FLEET)
     site.run(site.evacuate(move.destination))
     return move.destination
 
@@ -136,7 +137,7 @@ def test_blank_disk_is_another_disk(site: Outage, files: PoolFiles) -> None:
     site.run(site.evacuate(rebuild=True))
     stop(site, files.uuid)
     with pytest.raises(Conflict, match="would overwrite the disk logs"):
-        restore_instance(site.context, files.uuid, None, listed(site)[0].name)
+        restore_instance(site.context, files.uuid, None, listed(site)[0].name, by=FLEET)
 
 
 @pytest.mark.parametrize("is_chosen", [False, True])
@@ -219,7 +220,7 @@ def test_source_returns_only_with_its_own_disks(site: Outage, files: PoolFiles) 
     before = dict(files.contents)
     destination = lose_destination(site)
     with pytest.raises(Conflict, match="puts back"):
-        cancel(site.context, displaced_disks.open_clean_ups(site.db, files.uuid)[0])
+        cancel(site.context, displaced_disks.open_clean_ups(site.db, files.uuid)[0], by=FLEET)
     site.publish("n1", **files.metrics("n1"))
     returned_instances.resume_returned(site.context)
     instance = site.instance(files.uuid)
@@ -269,7 +270,7 @@ def test_delete_of_lost_instance_without_data_disks_frees_shared_storage(site: O
     files.create()
     site.kill("n1")
     lost_node.give_up(site.context, "n1", ADMIN)
-    delete_instance(site.context, files.uuid, None)
+    delete_instance(site.context, files.uuid, None, by=FLEET)
     site.work()
     assert files.contents == {}
 
@@ -279,7 +280,7 @@ def test_delete_of_lost_instance_frees_shared_storage(site: Outage, files: PoolF
     site.run(site.evacuate())
     if is_given_up:
         lost_node.give_up(site.context, "n1", ADMIN)
-    delete_instance(site.context, files.uuid, None)
+    delete_instance(site.context, files.uuid, None, by=FLEET)
     site.work()
     assert files.contents == {("n1/bulk", "logs"): "own"}
 
@@ -294,7 +295,7 @@ def test_unfinished_create_needs_no_file_in_a_shared_pool(site: Outage) -> None:
 def test_disks_that_stay_aside_after_a_delete_are_reported(site: Outage, files: PoolFiles) -> None:
     lose_destination(site)
     (clean_up,) = displaced_disks.open_clean_ups(site.db, files.uuid)
-    delete_instance(site.context, files.uuid, None)
+    delete_instance(site.context, files.uuid, None, by=FLEET)
     files.revive("n1")
 
     suffix = displaced_disks.recorded_in(clean_up).suffix

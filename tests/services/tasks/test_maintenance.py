@@ -9,6 +9,7 @@ from fleet.agent.node.guests import GuestWatcher
 from fleet.ledger.nodes import maintenance_nodes
 from fleet.ledger.records import operations
 from fleet.ledger.records.task_state import tasks
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import DomainState, StopCause
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import OperationKind
@@ -34,10 +35,10 @@ __all__ = ["site", "site_on_emptied_ledger", "stopped"]
 def test_a_wave_waits_for_the_last_one_and_a_cordoned_node_stays_so(site: Outage) -> None:
     guests = site.fill(2)
     site.schedule("cordoned", "n4")
-    plan = maintenance.start(site.context, nodes_at_once="50%", dry_run=True)
+    plan = maintenance.start(site.context, nodes_at_once="50%", dry_run=True, by=FLEET)
     assert ([member.wave for member in plan.members], plan.expected_moves, site.count("tasks")) == ([2, 1, 1, 2], 2, 0)
 
-    task = maintenance.start(site.context, nodes_at_once="50%").task
+    task = maintenance.start(site.context, nodes_at_once="50%", by=FLEET).task
     for ready in (["n2", "n3"], ["n3"], ["n1", "n4"], ["n4"]):
         advance(site)
         assert sorted(maintenance_nodes.in_maintenance(site.db)) == ready
@@ -56,7 +57,7 @@ def test_a_second_start_and_an_early_done_are_refused(site: Outage) -> None:
     with pytest.raises(Conflict, match="already running"):
         start_n1(site)
     with pytest.raises(Conflict, match="not ready"):
-        maintenance.done(site.context, "n1")
+        maintenance.done(site.context, "n1", by=FLEET)
     assert states_of_n1(site) == ("waiting", "enabled")
 
 
@@ -78,19 +79,19 @@ def test_no_guest_is_stopped_without_consent(site: Outage, starts_late: bool) ->
 
 def test_a_node_opens_only_with_a_new_sample_and_an_answer(site: Outage, stopped: str) -> None:
     assert b'node_in_maintenance{node="n1"} 1.0\n' in b"".join(node_metrics.exposition(site.db))
-    maintenance.done(site.context, "n1")
+    maintenance.done(site.context, "n1", by=FLEET)
     advance(site, 1)
     site.publish("n1")
-    maintenance.done(site.context, "n1")  # a repeat needs no further sample
+    maintenance.done(site.context, "n1", by=FLEET)  # a repeat needs no further sample
     maintenance_wave.advance(replace(site.context, ask=lambda *_: {"error": "libvirtd is down"}))
     assert states_of_n1(site) == ("returning", "cordoned")
     advance(site, 2)
-    maintenance.done(site.context, "n1")
+    maintenance.done(site.context, "n1", by=FLEET)
     assert (*states_of_n1(site), site.instance(stopped).state) == ("finished", "enabled", "running")
 
 
 def test_a_ready_node_outlasts_a_cancel(site: Outage, stopped: str) -> None:
-    maintenance.cancel(site.context)
+    maintenance.cancel(site.context, by=FLEET)
     advance(site, 1)
     assert (*states_of_n1(site), site.instance(stopped).state) == ("ready", "cordoned", "stopped")
     with pytest.raises(Conflict, match="still ready"):
@@ -105,7 +106,7 @@ def test_a_cancel_before_ready_undoes_everything(site: Outage, rounds: int) -> N
     uuid = running(site, "n1")
     task = start_n1(site, stop_unmovable=True)
     advance(site, rounds)
-    steps.cancel(site.context, task.id)
+    steps.cancel(site.context, task.id, by=FLEET)
     advance(site, 2)
     assert (*states_of_n1(site), site.instance(uuid).state) == ("skipped", "enabled", "running")
 
@@ -135,7 +136,7 @@ def test_it_waits_for_a_guest_that_does_not_shut_down(site: Outage, slow: str) -
     assert (n1(site).state, guest.state, [stop.state for stop in stops]) == ("draining", "running", ["failed"])
     assert f"`fleet instance stop {slow} --force`" in n1(site).why
 
-    maintenance.skip(site.context, "n1")
+    maintenance.skip(site.context, "n1", by=FLEET)
     advance(site, 2)
     assert (*states_of_n1(site), domain_of(site, slow).state) == ("skipped", "enabled", "running")
 
@@ -147,7 +148,7 @@ def test_it_goes_on_once_that_guest_is_off(site: Outage, slow: str, ended_by: st
         GuestWatcher(site.as_node("n1"), "n1", site.driver("n1")).poll()
     else:
         scope = site.instance(slow).namespace if ended_by == "owner" else None
-        change_power(site.context, slow, scope, OperationKind.STOP, force=True)
+        change_power(site.context, slow, scope, OperationKind.STOP, force=True, by=FLEET)
     advance(site, 2)
     assert (n1(site).state, site.instance(slow).state) == ("ready", "stopped")
 
@@ -183,9 +184,9 @@ def test_deadline_of_its_drain_grows_once_by_a_shutdown(site: Outage) -> None:
 def test_a_skipped_ready_node_waits_for_its_uncordon(site: Outage, stopped: str) -> None:
     with pytest.raises(Conflict, match="in maintenance"):
         drain.set_scheduling(site.context, "n1", Scheduling.ENABLED, ADMIN)
-    maintenance.skip(site.context, "n1")
+    maintenance.skip(site.context, "n1", by=FLEET)
     with pytest.raises(Conflict, match="skipped"):
-        maintenance.done(site.context, "n1")
+        maintenance.done(site.context, "n1", by=FLEET)
     advance(site, 1)
     assert (*states_of_n1(site), site.instance(stopped).state) == ("skipped", "cordoned", "stopped")
     drain.set_scheduling(site.context, "n1", Scheduling.ENABLED, ADMIN)
@@ -212,7 +213,7 @@ def test_an_owner_cannot_start_on_a_ready_node_and_its_stop_lasts(site: Outage, 
 
 
 def test_a_deleted_guest_and_a_removed_node_hold_nothing_up(site: Outage, stopped: str) -> None:
-    delete_instance(site.context, stopped, None)
+    delete_instance(site.context, stopped, None, by=FLEET)
     site.work()
     nodes.remove(site.db, "n1", ADMIN)
     advance(site, 2)
@@ -288,10 +289,12 @@ def test_a_sibling_settles_until_the_operator_proceeds(site: Outage) -> None:
     """The statements on MariaDB. `tests/overlap/test_maintenance_siblings.py` has the rules."""
     running(site, "n1", tags={"role": "db"})
     second = running(site, "n2", affinity={"prefer_without_tag": ["role=db"]})
-    task = maintenance.start(site.context, exclude=["n3", "n4"], stop_unmovable=True, settle_seconds=3600).task
+    task = maintenance.start(
+        site.context, exclude=["n3", "n4"], stop_unmovable=True, settle_seconds=3600, by=FLEET
+    ).task
     advance(site, 3)
     bring_back(site)
     assert "gets 3600 s to settle" in site.step(task).reason
-    maintenance.proceed(site.context, "n2")
+    maintenance.proceed(site.context, "n2", by=FLEET)
     advance(site, 2)
     assert site.instance(second).state == "stopped"

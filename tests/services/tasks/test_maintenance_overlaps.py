@@ -9,6 +9,7 @@ import pytest
 
 from fleet.ledger.nodes import outages, samples
 from fleet.ledger.records.task_state import tasks
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict
 from fleet.model.nodes.node import Scheduling
 from fleet.services.inventory import nodes
@@ -43,7 +44,7 @@ def reach(site: Outage, state: str) -> str:
     if state in {"ready", "returning"}:
         advance(site, 3)
     if state == "returning":
-        maintenance.done(site.context, "n1")
+        maintenance.done(site.context, "n1", by=FLEET)
     assert n1(site).state == state
     return uuid
 
@@ -70,9 +71,9 @@ def test_no_create_migration_or_fork_lands_on_the_node(site: Outage, state: str)
     elsewhere = running(site, "n2")
     uuid = reach(site, state)
     assert isinstance(placement_setup.create(site.context, namespace="system", placement={"node": "n1"}), Refusal)
-    assert isinstance(migrate_instance(site.context, site.instance(elsewhere), "n1"), Refusal)
+    assert isinstance(migrate_instance(site.context, site.instance(elsewhere), "n1", by=FLEET), Refusal)
     with suppress(Conflict):
-        fork(site.context, uuid, fork_request(site.instance(uuid)))
+        fork(site.context, uuid, fork_request(site.instance(uuid)), by=FLEET)
     assert site.count("charges") == 2
 
 
@@ -88,7 +89,7 @@ def test_a_create_that_was_admitted_before_the_wave_moves_away(site: Outage) -> 
 
 
 def test_a_resize_on_a_ready_node_starts_nothing(site: Outage, stopped: str) -> None:
-    resize_instance(site.context, stopped, {"cpus": 2})
+    resize_instance(site.context, stopped, {"cpus": 2}, by=FLEET)
     site.work()
     assert running_domains(site) == []
     bring_back(site)
@@ -98,9 +99,9 @@ def test_a_resize_on_a_ready_node_starts_nothing(site: Outage, stopped: str) -> 
 def test_a_forced_fork_runs_no_guest_on_a_ready_node(site: Outage, stopped: str) -> None:
     request = fork_request(site.instance(stopped))
     with pytest.raises(Conflict, match="in maintenance"):
-        fork(site.context, stopped, request, force=True)
+        fork(site.context, stopped, request, force=True, by=FLEET)
     with patch("fleet.ledger.records.task_state.maintenance_guests.must_stay_off", return_value=False):
-        fork(site.context, stopped, request, force=True)  # it was checked just before the node became ready
+        fork(site.context, stopped, request, force=True, by=FLEET)  # it was checked just before the node became ready
     site.work()
     assert (running_domains(site), site.count("charges"), site.differences()) == ([], 1, [])
 
@@ -113,11 +114,11 @@ def test_a_retried_create_runs_no_guest_on_a_ready_node(site: Outage) -> None:
     start_n1(site, stop_unmovable=True)
     advance(site, 3)
     assert n1(site).state == "ready"
-    retry(site.context, site.operation(created.operation_id))
+    retry(site.context, site.operation(created.operation_id), by=FLEET)
     site.work()
     assert running_domains(site) == []
     bring_back(site)
-    retry(site.context, site.operation(created.operation_id))
+    retry(site.context, site.operation(created.operation_id), by=FLEET)
     site.work()
     assert site.instance(created.uuid).state == "running"
 
@@ -172,9 +173,9 @@ def test_an_operators_drain_holds_a_waiting_node_back_and_leaves_it_cordoned(sit
 def test_skip_and_cancel_do_what_the_manual_says(site: Outage, state: str, end: str) -> None:
     uuid = reach(site, state)
     if end == "skip":
-        maintenance.skip(site.context, "n1")
+        maintenance.skip(site.context, "n1", by=FLEET)
     else:
-        maintenance.cancel(site.context)
+        maintenance.cancel(site.context, by=FLEET)
     site.publish("n1")
     advance(site, 2)
     expected = {
@@ -225,7 +226,7 @@ def test_a_node_that_is_given_up_is_skipped(site: Outage, state: str) -> None:
 
 
 def test_an_owner_may_start_its_guest_once_the_work_is_done(site: Outage, stopped: str) -> None:
-    maintenance.done(site.context, "n1")
+    maintenance.done(site.context, "n1", by=FLEET)
     power(site, stopped, "start")
     site.work()
     bring_back(site)
@@ -237,7 +238,7 @@ def test_a_guest_that_is_deleted_while_it_stops_holds_nothing_up(site: Outage) -
     site.step(tasks.listing(site.db, 1, node="n1")[0])
     maintenance_wave.advance(site.context)
     assert site.count("maintenance_guests") == 1
-    delete_instance(site.context, uuid, None)
+    delete_instance(site.context, uuid, None, by=FLEET)
     advance(site, 3)
     assert (n1(site).state, site.count("maintenance_guests")) == ("ready", 0)
 
@@ -267,7 +268,7 @@ def test_a_reconciler_that_dies_after_each_of_its_writes_still_finishes(site: Ou
         site.work()
         if n1(site).state == "ready":
             assert running_domains(site) == []
-            maintenance.done(site.context, "n1")
+            maintenance.done(site.context, "n1", by=FLEET)
             site.publish("n1")
     assert (steps.get(site.context, task.id).state, *states_of_n1(site)) == ("done", "finished", "enabled")
     assert (site.instance(pinned).state, site.instance(movable).node != "n1") == ("running", True)

@@ -3,6 +3,7 @@
 import pytest
 
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from fleet.services.monitoring.rule_check import broken_constraints, last_count, store_count
 from fleet.services.operations.creation.wait_queue import WaitQueue
 from fleet.services.tasks import drain, maintenance, restart_plan, steps
@@ -32,7 +33,7 @@ def test_drain_leaves_a_pinned_guest_and_its_dependant_and_follows_the_plan(site
 
     assert {guest.uuid for guest in planner.unmovable(["n1"])} == set(staying)
     wave = planner.next_wave(["n1"], 1)
-    task = site.run(drain.start(site.context, planner.drain_of(wave, "n1")))
+    task = site.run(drain.start(site.context, planner.drain_of(wave, "n1"), by=FLEET))
 
     assert task.state == "done"
     assert {uuid: site.homes(uuid)[0] for uuid in movable} == wave.destinations
@@ -43,14 +44,16 @@ def test_survive_node_keeps_a_node_on_which_a_rival_could_restart(site: DrainRig
     for _ in range(3):
         running(site, **apart("web"))
     assert Planner(site.context).next_wave(["n1"], 1).nodes == ["n1"]
-    cluster_config.store(site.db, "SURVIVE", "node")
+    cluster_config.store(site.db, "SURVIVE", "node", by=FLEET)
 
     wave = Planner(placement_setup.process(site.db)).next_wave(["n1"], 1)
 
     assert wave.nodes == []
     assert "would lack a node to restart" in wave.blocked["n1"]
     for ignores, number in ((False, None), (True, 1)):
-        plan = maintenance.start(placement_setup.process(site.db), exclude=OTHERS, ignore_reserve=ignores, dry_run=True)
+        plan = maintenance.start(
+            placement_setup.process(site.db), exclude=OTHERS, ignore_reserve=ignores, dry_run=True, by=FLEET
+        )
         assert plan.members[0].wave == number
 
 
@@ -62,7 +65,7 @@ def test_guests_go_elsewhere_when_their_planned_node_closes(site: DrainRig) -> N
     assert len(wave.destinations) == 3
     site.schedule("cordoned", *set(wave.destinations.values()))
 
-    task = site.run(drain.start(site.context, planner.drain_of(wave, "n1")))
+    task = site.run(drain.start(site.context, planner.drain_of(wave, "n1"), by=FLEET))
 
     assert (task.state, task.progress["done"]) == ("done", 3)
     assert site.homes(pair[0]) == site.homes(pair[1]) != ["n1"]
@@ -106,7 +109,7 @@ def test_dependant_that_stops_in_its_wave_holds_back_no_move(site: Outage) -> No
     db, web = site.fill(1, tags={"role": "db"}) + site.fill(1, **BESIDE_DB)
     planner = Planner(site.context)
     wave = planner.next_wave(["n1"], 1)
-    task = drain.start(site.context, planner.drain_of(wave, "n1"))
+    task = drain.start(site.context, planner.drain_of(wave, "n1"), by=FLEET)
     site.stop(web)
     site.work()
     site.schedule("cordoned", wave.destinations[db])

@@ -4,6 +4,7 @@ import pytest
 
 from fleet.ledger.nodes import samples
 from fleet.ledger.records.task_state import displaced_guests
+from fleet.model.access.actor import FLEET
 from fleet.model.instances.update import InstanceUpdate
 from fleet.services.monitoring.rule_check import broken_constraints, last_count, store_count
 from fleet.services.operations.changes.update import update_instance
@@ -58,7 +59,7 @@ def test_pinned_guest_returns_with_its_dependant_before_the_end(site: Outage) ->
 
 
 def test_guest_returns_after_a_cancel_and_an_evacuation(site: Outage, away: str) -> None:
-    maintenance.cancel(site.context)
+    maintenance.cancel(site.context, by=FLEET)
     assert site.run(site.evacuate(site.instance(away).node, rebuild=True)).state == "done"
     assert put_back.advance(site.context) is None
 
@@ -78,7 +79,7 @@ def test_sibling_is_listed_until_it_can_return_even_after_another_maintenance(si
     bring_back(site)
     assert "`fleet rules check`" in maintenance.latest(site.context).task.reason
     start_n1(site)
-    maintenance.cancel(site.context)
+    maintenance.cancel(site.context, by=FLEET)
     assert broken(site) == [(uuid, "apart from its siblings")]
     assert broken_constraints(site.db, site.context.configuration(), "other") == []
 
@@ -98,7 +99,7 @@ def test_siblings_that_shared_a_node_before_are_left_alone(site: Outage) -> None
 
 
 def test_guest_whose_owner_removes_the_pin_stays(site: Outage, away: str) -> None:
-    update_instance(site.context, away, None, InstanceUpdate.model_validate({"placement": {"node": None}}))
+    update_instance(site.context, away, None, InstanceUpdate.model_validate({"placement": {"node": None}}), by=FLEET)
     bring_back(site)
     assert (maintenance.latest(site.context).task.state, broken(site), site.states("n1")) == ("done", [], {})
 
@@ -108,7 +109,7 @@ def test_proceed_ends_a_return_only_once_its_node_is_missing(site: Outage, away:
     returns = put_back.advance(site.context)
     assert returns
     site.step(returns)
-    maintenance.proceed(site.context, "n1")
+    maintenance.proceed(site.context, "n1", by=FLEET)
     assert steps.get(site.context, returns.id).state == "running"
 
     source = site.instance(away).node
@@ -116,7 +117,7 @@ def test_proceed_ends_a_return_only_once_its_node_is_missing(site: Outage, away:
     samples.mark_missing(site.db, 100)
     task = site.step(maintenance.latest(site.context).task)
     assert f"missing nodes: {source}; `fleet maintenance proceed n1`" in task.reason
-    maintenance.proceed(site.context, "n1")
+    maintenance.proceed(site.context, "n1", by=FLEET)
 
     assert (site.step(task).state, broken(site)) == ("done", [(away, "placement.node n1")])
 
@@ -125,7 +126,7 @@ def test_cancelled_return_is_not_repeated(site: Outage, away: str) -> None:
     bring_back(site)
     task = put_back.advance(site.context)
     assert task
-    steps.cancel(site.context, task.id)
+    steps.cancel(site.context, task.id, by=FLEET)
     advance(site, 1)
     assert (maintenance.latest(site.context).task.state, broken(site)) == ("done", [(away, "placement.node n1")])
     assert counted(site) == 1

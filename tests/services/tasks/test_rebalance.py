@@ -20,6 +20,7 @@ from fleet.ledger.records import instances
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.queue import deadlines
 from fleet.ledger.records.task_state import tasks
+from fleet.model.access.actor import FLEET
 from fleet.model.request import InstanceRequest
 from fleet.model.scheduling.backtest import BacktestRequest
 from fleet.model.tasks.task import TaskKind
@@ -62,7 +63,7 @@ def test_moves_pass_the_guard_and_a_moved_instance_rests(fleet: Cluster) -> None
     assert (again["moves"], again["left_out"]) == ([], {"resting": 2})
     assert again["imbalance_before"] == plan["imbalance_after"] < plan["imbalance_before"]
     fleet.configure(rebalance_rest_seconds=0)
-    assert rebalance.preview(fleet.context).details["left_out"] == {}
+    assert rebalance.preview(fleet.context, by=FLEET).details["left_out"] == {}
 
 
 def test_a_run_without_a_minimum_gain_evens_out_the_resource_that_is_not_the_fuller_one(fleet: Cluster) -> None:
@@ -108,7 +109,7 @@ def test_making_room_does_not_close_the_only_node_that_could_restart_a_guest(fle
 
 
 def keep_reserve(fleet: Cluster) -> None:
-    cluster_config.store(fleet.db, "SURVIVE", "node")
+    cluster_config.store(fleet.db, "SURVIVE", "node", by=FLEET)
     fleet.context.configuration.forget()
 
 
@@ -266,7 +267,7 @@ def test_a_run_repairs_a_rule_that_was_forced_on_a_guest_while_its_neighbour_lef
 
 def test_a_run_whose_limit_is_its_first_plan_finishes_within_that_plan(fleet: Cluster) -> None:
     fleet.fill(n1=[20] * 3)
-    planned = rebalance.preview(fleet.context)
+    planned = rebalance.preview(fleet.context, by=FLEET)
     old_details = {name: planned.details[name] for name in ("imbalance_before", "imbalance_after", "min_gain")}
     started = steps.start(
         fleet.context, replace(planned, details=old_details, params={"max_moves": len(planned.moves)})
@@ -306,7 +307,7 @@ def test_a_move_waits_for_earlier_ones_if_a_rack_rule_may_rely_on_them(
 ) -> None:
     """The guard checks only the rules of the instance that moves."""
     with closing(Cluster(tmp_path, mariadb_ledger_url, redis_url, node_count=5)) as fleet, fleet.api:
-        node_registry.update(fleet.db, "n5", {"labels": {"rack": "r1"}})
+        node_registry.update(fleet.db, "n5", {"labels": {"rack": "r1"}}, by=FLEET)
         fleet.accept(placement={"node": "n5"}, **apart("db", within=within))
         fleet.fill({"role": "db"}, n1=[20] * 2, n2=[20] * 2)
         task = fleet.step(fleet.post("/rebalance", 202)["id"])

@@ -12,6 +12,7 @@ from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import cluster_config, leases
 from fleet.ledger.records.task_state import rebalancing, tasks
 from fleet.measure.simulated_load import share_cpus
+from fleet.model.access.actor import FLEET
 from fleet.model.nodes.sample import SampleIn
 from fleet.model.tasks.task import Move, MoveState, Task, TaskKind
 from fleet.services.access.authentication import Caller
@@ -26,7 +27,7 @@ pytestmark = pytest.mark.system
 @pytest.fixture
 def fleet(tmp_path, mariadb_ledger_url, redis_url):
     made = Cluster(tmp_path, mariadb_ledger_url, redis_url)
-    cluster_config.store(made.db, "RELIEVE_PRESSURE", "true")
+    cluster_config.store(made.db, "RELIEVE_PRESSURE", "true", by=FLEET)
     made.context.configuration.forget()
     made.fill(n1=[16] * 3)
     with made.api:
@@ -72,7 +73,7 @@ def test_the_second_guest_of_a_node_waits_for_new_figures(fleet, demand, second)
 
 def test_the_expected_duration_includes_the_wait_between_two_guests_of_a_node(fleet):
     measure(fleet, 6)
-    one, two = (relief.preview(fleet.context, max_moves=count).expected_seconds for count in (1, 2))
+    one, two = (relief.preview(fleet.context, max_moves=count, by=FLEET).expected_seconds for count in (1, 2))
     assert two == pytest.approx(2 * one + 75, abs=1)
 
 
@@ -89,7 +90,7 @@ def test_the_timer_moves_one_guest_which_rests_longer_after_a_second_move(fleet,
 
     def left_out_two_hours_later():
         execute(fleet.db, "UPDATE tasks SET finished_at = finished_at - 7200000000")
-        return relief.preview(fleet.context, max_moves=1).details["left_out"]
+        return relief.preview(fleet.context, max_moves=1, by=FLEET).details["left_out"]
 
     assert left_out_two_hours_later() == {}
     fleet.finish(steps.start(fleet.context, tasks.get(fleet.db, task.id)).id)
@@ -97,7 +98,7 @@ def test_the_timer_moves_one_guest_which_rests_longer_after_a_second_move(fleet,
 
 
 def store_task(fleet, kind, node, *moves, **details):
-    task = Task(kind=kind, node=node, moves=moves, details=details, id=fleet.context.new_uuid())
+    task = Task(kind=kind, node=node, moves=moves, details=details, id=fleet.context.new_uuid(), by=FLEET)
     fleet.db.unit(lambda conn: tasks.insert(conn, task, 60))
 
 
@@ -145,7 +146,7 @@ def test_a_node_is_left_to_the_waiting_task_that_frees_it(fleet, kind, details):
 
 def test_a_relief_avoids_the_destination_of_a_task_that_waits_to_make_room(fleet):
     measure(fleet, 6)
-    best = relief.preview(fleet.context, max_moves=1).moves[0].destination
+    best = relief.preview(fleet.context, max_moves=1, by=FLEET).moves[0].destination
     store_task(fleet, TaskKind.MAKE_ROOM, "", postponed_move(fleet, "n4", best))
     assert {best, tick(fleet).moves[0].destination} == {"n2", "n3"}
 
@@ -261,19 +262,19 @@ def test_a_move_strands_no_instance(fleet):
     fleet.fill(n1=[12] * 3, n2=[32], n3=[4] * 15)  # the large guest could restart only on n3
     fleet.post("/nodes/n2/cordon", 200)
     measure(fleet, 6)
-    assert relief.preview(fleet.context, max_moves=1).moves
-    cluster_config.store(fleet.db, "SURVIVE", "node")
+    assert relief.preview(fleet.context, max_moves=1, by=FLEET).moves
+    cluster_config.store(fleet.db, "SURVIVE", "node", by=FLEET)
     fleet.context.configuration.forget()
-    assert [entry["reason"] for entry in relief.preview(fleet.context, max_moves=1).details["unrelieved"]] == [
-        "reserve"
-    ]
+    assert [
+        entry["reason"] for entry in relief.preview(fleet.context, max_moves=1, by=FLEET).details["unrelieved"]
+    ] == ["reserve"]
     fleet.post("/nodes/n2/uncordon", 200)
     assert states(fleet.finish(tick(fleet).id)) == ["done"]
 
 
 def test_a_reconciler_that_knows_no_relief_moves_nothing(fleet):
     measure(fleet, 6)
-    plan = relief.preview(fleet.context, max_moves=9)
+    plan = relief.preview(fleet.context, max_moves=9, by=FLEET)
     task = steps.start(fleet.context, replace(plan, details={**plan.details, "relieve": False}))
     assert states(fleet.finish(task.id)) == ["skipped"] * 2
 

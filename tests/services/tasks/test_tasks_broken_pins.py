@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from fleet.ledger.records import instances
+from fleet.model.access.actor import FLEET
 from fleet.services.monitoring.rule_check import broken_constraints
 from fleet.services.tasks import drain, evacuate, rebalance, steps
 from tests.support.api.api_client import ADMIN
@@ -72,7 +73,7 @@ def test_rebalance_repairs_the_pins_that_it_can_and_moves_no_other(site: DrainRi
     uuids = pinned(site, "n4", "n3", "n1")
     site.schedule("cordoned", "n3")
 
-    planned = rebalance.preview(site.context, min_gain=0)
+    planned = rebalance.preview(site.context, min_gain=0, by=FLEET)
     task = site.run(steps.start(site.context, planned))
 
     assert (planned.details["broken_before"], planned.details["broken_after"]) == (2, 1)

@@ -7,6 +7,7 @@ import pytest
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.nodes import maintenance_nodes
 from fleet.ledger.records.queue import deadlines
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.driver_errors import raise_if_cancelled
 from fleet.model.operations.operation import WorkResult
 from fleet.model.operations.progress import ProgressReport
@@ -59,7 +60,7 @@ def carry_on(site, operation):
 def test_resize_that_moves(site, monkeypatch, deadline_seconds, remainders, state):
     [uuid] = site.fill(1, max_cpus=4)
     site.schedule("draining", "n1")
-    resizing = resize_instance(site.context, uuid, {"cpus": 2}, deadline_seconds=deadline_seconds)
+    resizing = resize_instance(site.context, uuid, {"cpus": 2}, deadline_seconds=deadline_seconds, by=FLEET)
     precede(monkeypatch, "migrate", lambda spec: copy_slowly(site, remainders, spec.progress, spec.cancelled))
 
     assert carry_on(site, resizing.operation_id) == state
@@ -68,7 +69,9 @@ def test_resize_that_moves(site, monkeypatch, deadline_seconds, remainders, stat
 @CASES
 def test_drain_goes_on_after_a_long_copy(site, monkeypatch, deadline_seconds, remainders, state):
     site.fill(2)
-    task = site.step(drain.start(site.context, drain.preview(site.context, "n1", parallel=1), deadline_seconds))
+    task = site.step(
+        drain.start(site.context, drain.preview(site.context, "n1", parallel=1), deadline_seconds, by=FLEET)
+    )
     precede(monkeypatch, "migrate", lambda spec: copy_slowly(site, remainders, spec.progress, spec.cancelled))
 
     assert carry_on(site, task.moves[0].operation_id) == "done"
@@ -95,7 +98,7 @@ def test_work_that_waits_for_a_copy_outlasts_it_and_other_work_does_not(site, mo
     source, other = site.fill(2, max_cpus=4)
     copying = forked(site, source).operation_id
     queued = forked(site, source).operation_id
-    unrelated = resize_instance(site.context, other, {"cpus": 2}).operation_id
+    unrelated = resize_instance(site.context, other, {"cpus": 2}, by=FLEET).operation_id
     precede(monkeypatch, "copy_disk", lambda _source, _spec, *callbacks: copy_slowly(site, FALLING, *callbacks))
 
     assert carry_on(site, copying) == "done"
@@ -107,7 +110,7 @@ def test_work_that_waits_for_a_copy_outlasts_it_and_other_work_does_not(site, mo
 
 def test_maintenance_is_renewed_with_its_drain(site):
     site.fill(1)
-    task = site.step(maintenance.start(site.context, exclude=OTHERS).task)
+    task = site.step(maintenance.start(site.context, exclude=OTHERS, by=FLEET).task)
     draining = site.step(steps.get(site.context, maintenance_nodes.listing(site.db)[0].drain_id))
     execute(site.db, "UPDATE tasks SET deadline_at = 1")
 

@@ -4,6 +4,7 @@ import pytest
 
 from fleet.ledger.capacity.locked_neighbours import BREAKS, BROKEN
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from fleet.model.request import InstanceRequest
 from fleet.services.tasks import loss_report, make_room, steps
 from tests.support.ledger.fleet_setup import events_of
@@ -65,7 +66,7 @@ def test_group_goes_where_no_member_disturbs_and_breaks_nothing_within_itself(si
 
 @pytest.mark.parametrize(("is_enforced", "moves"), [("false", 0), ("true", 1)])
 def test_making_room_moves_a_watcher_away_only_if_creates_respect_it(site, is_enforced, moves):
-    cluster_config.store(site.db, "ENFORCE_NEIGHBOUR_RULES", is_enforced)
+    cluster_config.store(site.db, "ENFORCE_NEIGHBOUR_RULES", is_enforced, by=FLEET)
     site.context.configuration.forget()
     (uuid,) = site.fill(1, **SHY)
     request = InstanceRequest(cpus=1, memory_mb=64, tags=NOISY, placement={"node": "n1"})

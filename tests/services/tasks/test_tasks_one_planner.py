@@ -3,6 +3,7 @@
 import pytest
 
 from fleet.ledger.nodes import node_registry
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict
 from fleet.model.request import Reason
 from fleet.services.explaining.explain import explain_again
@@ -29,7 +30,7 @@ def test_all_plans_pass_over_a_failing_node(site, failing):
     explained = explain_again(site.context, uuid, Reason.MIGRATE).decision
     (planned,) = drain.preview(site.context, "n1").moves
     (loss,) = loss_report.report(site.context, "node", 1, node="n1")["items"]
-    migration = migrate_instance(site.context, site.instance(uuid))
+    migration = migrate_instance(site.context, site.instance(uuid), by=FLEET)
 
     assert (dry_run, planned.destination, loss["instances"][0]["to"]) == (healthy, healthy, healthy)
     assert explained.ranked[0] == healthy
@@ -53,7 +54,7 @@ def test_explanation_names_the_obstacle_of_the_real_migration(site):
     execute(site.db, "UPDATE nodes SET backend = 'qemu'")
 
     with pytest.raises(Conflict) as refusal:
-        migrate_instance(site.context, site.instance(uuid))
+        migrate_instance(site.context, site.instance(uuid), by=FLEET)
 
     assert explain_again(site.context, uuid, Reason.MIGRATE).as_dict()["obstacle"] == refusal.value.detail
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from fleet.model.access.actor import FLEET
 from fleet.services.operations.moves.migration_requests import migrate_instance
 from fleet.services.recovery import lost_node
 from fleet.services.tasks import drain
@@ -27,11 +28,11 @@ def test_named_migration_moves_only_the_pin_and_an_aborted_one_leaves_it(site):
     before = site.instance(pinned).request
     site.set_faults("n2", REFUSES)
 
-    carry_on(site, migrate_instance(site.context, site.instance(pinned), "n2").operation_id)
+    carry_on(site, migrate_instance(site.context, site.instance(pinned), "n2", by=FLEET).operation_id)
     assert place_and_pin(site, pinned) == ("n1", "n1")
 
     for uuid in (pinned, free):
-        carry_on(site, migrate_instance(site.context, site.instance(uuid), "n3").operation_id)
+        carry_on(site, migrate_instance(site.context, site.instance(uuid), "n3", by=FLEET).operation_id)
     assert site.instance(pinned).request == {**before, "placement": {"node": "n3"}}
     assert place_and_pin(site, free) == ("n3", None)
 
@@ -59,7 +60,7 @@ def test_evacuation_moves_the_pin(site):
 @pytest.mark.parametrize("recovery", ["evacuate", "give up"])
 def test_move_that_a_recovery_settles_moves_the_pin(site, recovery, dies):
     (uuid,) = site.fill(1, **PINNED)
-    move = migrate_instance(site.context, site.instance(uuid), "n2").operation_id
+    move = migrate_instance(site.context, site.instance(uuid), "n2", by=FLEET).operation_id
     site.carry_out(move)
     site.carry_out(move)
     assert site.operation(move).step == "settle"

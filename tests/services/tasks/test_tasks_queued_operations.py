@@ -3,6 +3,7 @@
 import pytest
 
 from fleet.ledger.records import operations
+from fleet.model.access.actor import FLEET
 from fleet.model.lifecycle import OperationKind
 from fleet.services.operations.power.power import change_power
 from tests.support.rigs import sites
@@ -16,7 +17,7 @@ site = sites.site
 def test_full_queue_delays_only_its_own_move(site):
     busy, _ = site.fill(2)
     for kind in 4 * (OperationKind.STOP, OperationKind.START):
-        change_power(site.context, busy, None, kind)
+        change_power(site.context, busy, None, kind, by=FLEET)
 
     task = site.step(site.drain())
 
@@ -28,7 +29,7 @@ def test_full_queue_delays_only_its_own_move(site):
 
 def test_evacuation_does_not_carry_out_a_cancelled_stop(site):
     (uuid,) = site.fill(1)
-    stop = change_power(site.context, uuid, None, OperationKind.STOP).operation_id
+    stop = change_power(site.context, uuid, None, OperationKind.STOP, by=FLEET).operation_id
     assert operations.lease(site.db, stop, "dies", 600)
     cancel_operation(site.context, stop)
 

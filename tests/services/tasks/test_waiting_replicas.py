@@ -7,6 +7,7 @@ import pytest
 
 from fleet.ledger.nodes import recovery_obstacles
 from fleet.ledger.records.task_state import tasks
+from fleet.model.access.actor import FLEET
 from fleet.model.tasks.task import TaskKind
 from fleet.services.fencing.recovery_forecast import Forecaster
 from fleet.services.operations.deletion.delete import delete_instance
@@ -58,7 +59,7 @@ def test_replica_restarts_when_a_destination_appears_after_the_deadline(site):
     site.work()
     assert pass_deadline(site, task).state == "running"
 
-    delete_instance(site.context, site.replicas["n2"], "system")
+    delete_instance(site.context, site.replicas["n2"], "system", by=FLEET)
     site.work()
 
     assert site.run(task).state == "done"
@@ -79,7 +80,7 @@ def test_replica_is_recovered_when_its_returned_node_dies_again(site):
     task = recovered(site)
     site.revive(storage="nfs")
     site.run(task)
-    delete_instance(site.context, site.replicas["n2"], "system")
+    delete_instance(site.context, site.replicas["n2"], "system", by=FLEET)
     site.work()
     site.die_again()
 

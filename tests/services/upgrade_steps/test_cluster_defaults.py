@@ -1,6 +1,7 @@
 """Which changed defaults an upgrade names."""
 
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from fleet.model.config.cluster_config import DOCUMENT_DEFAULTS
 from fleet.services.audit import memory_ratio
 from fleet.services.upgrade_steps import cluster_defaults
@@ -32,10 +33,10 @@ def test_kept_ratio_comes_with_its_reason(db):
 
 
 def test_only_a_named_processor_model_has_a_step(db):
-    cluster_config.store(db, "CPU_MODEL", "host-model")
+    cluster_config.store(db, "CPU_MODEL", "host-model", by=FLEET)
     assert "CPU_MODEL" not in "".join(cluster_defaults.steps(db))
 
-    cluster_config.store(db, "CPU_MODEL", "EPYC")
+    cluster_config.store(db, "CPU_MODEL", "EPYC", by=FLEET)
 
     assert "CPU_MODEL stays EPYC" in "".join(cluster_defaults.steps(db))
 
@@ -48,5 +49,5 @@ def test_tenants_and_rules_have_their_steps_unless_the_operator_has_chosen(db):
     assert "ENFORCE_NEIGHBOUR_RULES false" in printed(db)
 
     for name, value in DOCUMENT_DEFAULTS.items():
-        cluster_config.store(db, name, value)
+        cluster_config.store(db, name, value, by=FLEET)
     assert printed(db) == ""

@@ -3,13 +3,14 @@
 from fleet.ledger.records import events
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane.cluster_config import CHANGED
+from fleet.model.access.actor import FLEET
 from fleet.services.upgrade_steps.switches import steps
 from tests.support.ledger.fleet_setup import NAMESPACE, give_name
 from tests.support.services.placement_setup import context, created, node
 
 
 def switch(db, key, value):
-    db.unit(lambda conn: events.record(conn, "cluster", "config", CHANGED, {"key": key, "new": value}))
+    db.unit(lambda conn: events.record(conn, "cluster", "config", CHANGED, {"key": key, "new": value}, by=FLEET))
 
 
 def switch_all_on(db):

@@ -22,6 +22,7 @@ from fleet.ledger.capacity import cluster
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from tests.servers import RedisServer, free_port, fresh_database, wait_until
 from tests.support.databases.quick_schema import migrate_quickly
 from tests.support.ledger.example_settings import state_example_settings
@@ -82,7 +83,7 @@ class Served:
         migrate_quickly(database)
         state_example_settings(database)
         # On a busy machine, a module's nodes must stay fresh until its last test.
-        cluster_config.store(database, "NODE_METRICS_MAX_AGE_SECONDS", "900")
+        cluster_config.store(database, "NODE_METRICS_MAX_AGE_SECONDS", "900", by=FLEET)
         database.close()
         self.start()
         return self

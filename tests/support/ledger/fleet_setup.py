@@ -29,6 +29,7 @@ from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.history.decisions import DecisionRow
 from fleet.ledger.records.instances import InstanceChange, NewInstance
 from fleet.ledger.records.operations import NewOperation, OperationChange
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import AdmissionOutcome, Admitted
 from fleet.model.capacity.resources import DIMENSIONS, Amounts
 from fleet.model.config.cluster_config import ClusterConfig
@@ -118,7 +119,7 @@ def publish(
 
 def register(db: Database, name: str = "", **declared: Any) -> int:
     name = name or f"node-{next(_names)}"
-    return node_registry.register(db, node_registry.NodeIn(name=name, declared=declared))[0].node_id
+    return node_registry.register(db, node_registry.NodeIn(name=name, declared=declared), by=FLEET)[0].node_id
 
 
 def node(
@@ -155,7 +156,7 @@ def new(wanted: NodeAsk) -> NewInstance:
     """The instance's row, as a create writes it with its charge."""
     sizes = wanted.amounts
     request = _REQUEST.model_copy(update={"cpus": sizes.cpus, "memory_mb": sizes.memory_mb, "disk_gb": sizes.disk_gb})
-    return NewInstance(wanted.instance_uuid, wanted.namespace, request)
+    return NewInstance(wanted.instance_uuid, wanted.namespace, request, by=FLEET)
 
 
 def new_instance(conn: Connection, wanted: NodeAsk) -> None:
@@ -274,7 +275,7 @@ def settle(db: Database, instance: str) -> bool:
 
 def planned(db: Database, *operation: Any, **more: Any) -> None:
     """An operation that waits for a worker."""
-    assert applied(db, Plan(operation=NewOperation(*operation, **more))) == Written()
+    assert applied(db, Plan(operation=NewOperation(*operation, by=FLEET, **more))) == Written()
 
 
 def ended(db: Database, leased: LeasedOperation, state: OperationState = OperationState.DONE, **how: Any) -> bool:

@@ -8,6 +8,7 @@ from typing import Any
 from fleet.ledger.networks import changes
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import instances, operations
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import MigrationEndpoint
 from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.networks.cluster_network import ClusterNetwork
@@ -39,7 +40,7 @@ def offer(ctx: Context, name: str, *networks: str, **more: Any) -> None:
 
 def define(ctx: Context, on: str = "lan", name: str = "prod", **fields: Any) -> ClusterNetwork:
     network = ClusterNetwork(name=name, node_network=on, **fields)
-    changes.create(ctx.database, network)
+    changes.create(ctx.database, network, by=FLEET)
     ctx.configuration.forget()
     return network
 
@@ -91,7 +92,7 @@ def remove(ctx: Context, made: Created) -> None:
 
 def whole_life(ctx: Context) -> None:
     define(ctx, on="spare")
-    changes.update(ctx.database, "prod", THREE)
+    changes.update(ctx.database, "prod", THREE, by=FLEET)
     host(ctx, "twice-named", "spare", "alias", same_bridge=("alias,spare",))
     offer(ctx, "twice-named")
-    changes.delete(ctx.database, "prod")
+    changes.delete(ctx.database, "prod", by=FLEET)

@@ -2,12 +2,13 @@
 
 from fleet.ledger.quotas import quota_counters, quota_limits
 from fleet.ledger.records.access import namespaces
+from fleet.model.access.actor import FLEET
 from tests.support.ledger.fleet_setup import NAMESPACE
 
 
 def set_quota(db, namespace=NAMESPACE, **limits):
     namespaces.ensure(db, namespace)
-    return quota_limits.put(db, namespace, lambda _present: limits)
+    return quota_limits.put(db, namespace, lambda _present: limits, by=FLEET)
 
 
 def used(db, name):

@@ -2,6 +2,7 @@
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry, node_rows, supplies
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.supply import Declarer, Supply
 from fleet.services.base.context import Context
 from tests.support.services import placement_setup
@@ -23,7 +24,7 @@ def node(ctx: Context, name: str, **counts: int) -> int:
 
 
 def set_counts(ctx: Context, name: str, **counts: int | None) -> None:
-    node_registry.update(ctx.database, name, {"backend": "simulated", "custom_resources": counts})
+    node_registry.update(ctx.database, name, {"backend": "simulated", "custom_resources": counts}, by=FLEET)
     ctx.views.peek()
 
 

@@ -13,6 +13,7 @@ from typing import Any, Final
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from fleet.trial.control_plane import LocalControlPlane
 from tests.servers import free_port
 from tests.support.databases.quick_schema import migrate_quickly
@@ -49,5 +50,5 @@ def preset_plane(state: Path, settings: Mapping[str, str], **options: Any) -> Lo
         migrate_quickly(db)
         state_example_settings(db)
         for key, value in {**SLOW_PACE, **settings}.items():
-            cluster_config.store(db, key, value)
+            cluster_config.store(db, key, value, by=FLEET)
     return plane

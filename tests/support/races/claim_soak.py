@@ -31,6 +31,7 @@ from fleet.ledger.claims.claim_grants import ClaimRefused, Granted
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.records.control_plane import leases
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import Admitted, AlreadyPlaced, Refused
 from fleet.model.capacity.resources import CLUSTER_DIMENSIONS, Amounts
 from fleet.model.errors import ClaimDeleteFailed, DatabaseUnavailable
@@ -250,13 +251,13 @@ def act_on_claim(db: Database, seen: Seen, draw: random.Random, namespace: str, 
             seen.note(f"grant {claim_setup.code(grant(db, lambda: time.sleep(0.01), namespace, limits.cpus))}")
             return
         claim, seconds = str(uuid.uuid4()), draw.choice((1, 1, 2, claim_setup.HOUR))
-        made = persist(lambda: claim_grants.grant(db, namespace, limits, seconds, uuid=claim))
+        made = persist(lambda: claim_grants.grant(db, namespace, limits, seconds, uuid=claim, by=FLEET))
         seen.note(f"grant {claim_setup.code(made)}")
         return
     what = draw.choice(("change", "change", "prolong", "delete"))
     if what == "delete":
         try:
-            gone = persist(lambda: claim_grants.delete(db, active[0]))
+            gone = persist(lambda: claim_grants.delete(db, active[0], by=FLEET))
         except ClaimDeleteFailed as error:
             # Lock timeout: the claim still exists, and the next turn finds it.
             if not isinstance(error.__cause__, DatabaseUnavailable):
@@ -266,7 +267,7 @@ def act_on_claim(db: Database, seen: Seen, draw: random.Random, namespace: str, 
         seen.note("delete of a claim" if gone is not None else "delete of no claim")
         return
     wanted = {} if what == "prolong" else {"cpus": limits.cpus, "memory_mb": limits.memory_mb}
-    changed = persist(lambda: claim_grants.change(db, active[0], wanted, 1 if what == "prolong" else None))
+    changed = persist(lambda: claim_grants.change(db, active[0], wanted, 1 if what == "prolong" else None, by=FLEET))
     seen.note(f"{what} {claim_setup.code(changed)}")
 
 

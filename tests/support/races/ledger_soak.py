@@ -17,6 +17,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes.samples import set_scheduling
 from fleet.ledger.records.control_plane import leases
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import AdmissionOutcome, Admitted
 from fleet.model.capacity.resources import Amounts
 from tests.support.ledger import fleet_setup
@@ -213,9 +214,9 @@ def keeping(url: str, names: Sequence[str], sample: dict[str, Any]) -> Iterator[
     def cordon(db: Database) -> None:
         name = next(cordoned)
         if name:
-            set_scheduling(db, name, "cordoned")
+            set_scheduling(db, name, "cordoned", by=FLEET)
             stop.wait(0.05)
-            set_scheduling(db, name, "enabled")
+            set_scheduling(db, name, "enabled", by=FLEET)
 
     def watch(db: Database) -> None:
         with db.read() as conn:

@@ -7,6 +7,7 @@ from pathlib import Path
 from fleet.disk_stream.sums import BLOCK_BYTES
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.snapshots import disk_snapshots, snapshot_usage
+from fleet.model.access.actor import FLEET
 from fleet.model.disks import ROOT, Disk
 from fleet.model.snapshots.disk_snapshot import DiskSnapshot, sums_part
 from fleet.services.disk_snapshots import catalogue, chains, verification
@@ -61,7 +62,7 @@ class Guest:
         return snapshot
 
     def restore(self, snapshot: DiskSnapshot) -> None:
-        operation_id = restore_instance(self.site.context, self.uuid, None, snapshot.uuid).operation_id
+        operation_id = restore_instance(self.site.context, self.uuid, None, snapshot.uuid, by=FLEET).operation_id
         assert self.site.carry_out(operation_id) == "done", self.site.operation(operation_id).error
         content = self.content()
         assert [name for name, saved in self.saved[snapshot.uuid].items() if content[name] != saved] == []
@@ -72,7 +73,7 @@ class Guest:
 
 
 def stopped_guest(site: Outage, **fields) -> Guest:
-    cluster_config.store(site.db, "SNAPSHOT_VERIFY_RATE_MB", "100000")
+    cluster_config.store(site.db, "SNAPSHOT_VERIFY_RATE_MB", "100000", by=FLEET)
     site.context.configuration.forget()
     (uuid,) = site.fill(1, **fields)
     stop(site, uuid)

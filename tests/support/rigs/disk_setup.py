@@ -7,6 +7,7 @@ from fleet.hypervisor.simulated.state import read_state
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.records import instances
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from fleet.model.disks import Disk
 from fleet.model.storage.storage_pools import PoolSample
 from fleet.services.access.authentication import Caller
@@ -45,7 +46,7 @@ class TwoNodes:
         return placement_setup.created(self.ctx, disk_gb=2, data_disks=list(map(asdict, disks)), **fields)
 
     def configure(self, key, value):
-        cluster_config.store(self.db, key, value)
+        cluster_config.store(self.db, key, value, by=FLEET)
         self.ctx.configuration.forget()
         self.ctx.views.refresh()
 

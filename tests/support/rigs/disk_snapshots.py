@@ -7,6 +7,7 @@ import pytest
 
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.snapshots import disk_snapshots
+from fleet.model.access.actor import FLEET
 from fleet.model.lifecycle import OperationKind
 from fleet.model.snapshots.disk_snapshot import DiskSnapshot
 from fleet.services.base.context import Context
@@ -20,7 +21,7 @@ from tests.support.rigs.sites import Outage
 
 
 def taken(site: Outage, uuid: str, name: str | None = None) -> DiskSnapshot:
-    requested = take_snapshot(site.context, uuid, None, name)
+    requested = take_snapshot(site.context, uuid, None, name, by=FLEET)
     site.carry_out(requested.operation_id)
     snapshot = disk_snapshots.get(site.db, requested.uuid)
     assert snapshot is not None, site.operation(requested.operation_id).error
@@ -34,12 +35,12 @@ def start_scheduled(site: Outage) -> None:
 
 
 def stop(site: Outage, uuid: str) -> None:
-    site.carry_out(change_power(site.context, uuid, None, OperationKind.STOP).operation_id or "")
+    site.carry_out(change_power(site.context, uuid, None, OperationKind.STOP, by=FLEET).operation_id or "")
 
 
 def change(site: Outage, uuid: str, *requests: DiskRequest) -> None:
     for request in requests:
-        operation_id = change_disk(site.context, uuid, None, request).operation_id
+        operation_id = change_disk(site.context, uuid, None, request, by=FLEET).operation_id
         if operation_id is not None:  # a new option needs no operation
             assert site.carry_out(operation_id) == "done"
 
@@ -58,7 +59,7 @@ def with_settings(ctx: Context, **settings: Any) -> Context:
 
 def set_limit(site: Outage, gb: str) -> None:
     """The snapshot of a simulated disk has 0.25 MiB, so 0.001 GiB are enough for four."""
-    cluster_config.store(site.db, "SNAPSHOT_GB_MAX", gb)
+    cluster_config.store(site.db, "SNAPSHOT_GB_MAX", gb, by=FLEET)
     site.context.configuration.forget()
 
 

@@ -14,6 +14,7 @@ from fleet.agent.node.questions import answer_question
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records.instance_queries import instance_names
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import Domain, DomainState
 from fleet.services.access.authentication import Caller
 from fleet.services.base.calls import NodeScope
@@ -74,7 +75,7 @@ def reported(rig: Rig) -> list[float]:
 
 
 def migrating(rig: Rig, steps: int) -> Migrating:
-    move = migrate_instance(rig.context, rig.instance(running(rig).uuid), "n2")
+    move = migrate_instance(rig.context, rig.instance(running(rig).uuid), "n2", by=FLEET)
     assert isinstance(move, Migrating)
     for _ in range(steps):
         rig.carry_out(move.operation_id)

@@ -8,6 +8,7 @@ from fleet.ledger.nodes import fencings, node_registry, outages, samples
 from fleet.ledger.records import events
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.task_state import tasks
+from fleet.model.access.actor import FLEET
 from fleet.model.fencing.fencing import FenceAction
 from fleet.services.fencing import fence
 from fleet.services.inventory import nodes
@@ -37,7 +38,7 @@ class FencingRig(Outage):
 
     def configure(self, **settings):
         for key, value in settings.items():
-            cluster_config.store(self.db, key, value)
+            cluster_config.store(self.db, key, value, by=FLEET)
         self.context.configuration.forget()
 
     def silence(self, name, seconds=421):

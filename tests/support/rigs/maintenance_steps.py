@@ -6,6 +6,7 @@ import pytest
 
 from fleet.ledger.nodes import maintenance_nodes
 from fleet.ledger.records.task_state import tasks
+from fleet.model.access.actor import FLEET
 from fleet.model.tasks.maintenance import Member
 from fleet.model.tasks.task import Task
 from fleet.services.inventory import nodes
@@ -30,7 +31,7 @@ def advance(site: Outage, rounds: int = 4) -> None:
 
 
 def start_n1(site: Outage, **options: Any) -> Task:
-    return maintenance.start(site.context, exclude=OTHERS, **options).task
+    return maintenance.start(site.context, exclude=OTHERS, by=FLEET, **options).task
 
 
 def n1(site: Outage) -> Member:
@@ -42,7 +43,7 @@ def states_of_n1(site: Outage) -> tuple[str, str]:
 
 
 def bring_back(site: Outage, name: str = "n1") -> None:
-    maintenance.done(site.context, name)
+    maintenance.done(site.context, name, by=FLEET)
     site.publish(name)
     advance(site, 2)
 

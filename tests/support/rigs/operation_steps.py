@@ -11,6 +11,7 @@ from fleet.agent.power.sleep import IdleWatcher
 from fleet.ledger.capacity import charges
 from fleet.ledger.records import operations
 from fleet.ledger.records.instance_queries import instance_names
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.resources import Amounts
 from fleet.model.domains.domain import Domain, DomainState
 from fleet.model.lifecycle import OperationKind
@@ -30,7 +31,7 @@ def running(rig: Rig, node: str = "", **fields: Any) -> str:
 
 
 def begin(rig: Rig, uuid: str, node: str | None = None) -> str:
-    accepted = migrate_instance(rig.context, rig.instance(uuid), node)
+    accepted = migrate_instance(rig.context, rig.instance(uuid), node, by=FLEET)
     assert isinstance(accepted, Migrating), accepted
     return accepted.operation_id
 
@@ -64,7 +65,7 @@ def forked(rig: Rig, source: str) -> Created:
     request = fork_request(rig.instance(source))
     if instance_names.holder(rig.db, rig.instance(source).namespace, request.name):
         request = fork_request(rig.instance(source), f"fork-{rig.context.new_uuid()}")
-    created = fork(rig.context, source, request)
+    created = fork(rig.context, source, request, by=FLEET)
     assert isinstance(created, Created), created
     return created
 
@@ -105,4 +106,4 @@ def halt(rig: Rig, uuid: str, state: DomainState, **reason: Any) -> None:
 
 
 def power(rig: Rig, uuid: str, kind: str, *, force: bool = False) -> str | None:
-    return change_power(rig.context, uuid, None, OperationKind(kind), force=force).operation_id
+    return change_power(rig.context, uuid, None, OperationKind(kind), force=force, by=FLEET).operation_id

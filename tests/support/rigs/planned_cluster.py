@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Any
 
 from fleet.ledger.records.control_plane import cluster_config, leases
+from fleet.model.access.actor import FLEET
 from fleet.services.operations.creation.wait_queue import WaitQueue
 from fleet.services.tasks import runner
 from tests.support.api.api_client import ADMIN, client_for
@@ -17,10 +18,10 @@ class Cluster(Rig):
 
     def __init__(self, folder: Path, database_url: str, redis_url: str, node_count: int = 3) -> None:
         super().__init__(folder, database_url, redis_url, node_count=node_count)
-        cluster_config.store(self.db, "SCHEDULER_CACHE_TIMEOUT", "0")
-        cluster_config.store(self.db, "NODE_METRICS_MAX_AGE_SECONDS", "900")
-        cluster_config.store(self.db, "AUTO_SPAWN", "true")
-        cluster_config.store(self.db, "SHOW_NODES_TO_TENANTS", "false")
+        cluster_config.store(self.db, "SCHEDULER_CACHE_TIMEOUT", "0", by=FLEET)
+        cluster_config.store(self.db, "NODE_METRICS_MAX_AGE_SECONDS", "900", by=FLEET)
+        cluster_config.store(self.db, "AUTO_SPAWN", "true", by=FLEET)
+        cluster_config.store(self.db, "SHOW_NODES_TO_TENANTS", "false", by=FLEET)
         self.context.configuration.forget()
         self.caller = ADMIN
         self.api = client_for(self.context, lambda: self.caller)

@@ -29,6 +29,7 @@ from fleet.ledger.records import instances, operations
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.instances import InstanceView
 from fleet.measure import SimulatedNode, nodes_from
+from fleet.model.access.actor import FLEET
 from fleet.model.lifecycle import InstanceState
 from fleet.model.nodes.sample import SampleIn
 from fleet.model.operations.operation import OperationView, WorkResult
@@ -117,7 +118,7 @@ class Rig:
             state_example_settings(self.db)
             namespaces.ensure(self.db, "system")
             for node in self.described:
-                node_registry.register(self.db, NodeIn(name=node.name, declared={"backend": backend}))
+                node_registry.register(self.db, NodeIn(name=node.name, declared={"backend": backend}), by=FLEET)
             self.publish()
         self.client = connect(redis_url)
         self.wake_ups = WakeUps(self.client)
@@ -149,7 +150,7 @@ class Rig:
         """Create an instance without waiting for its wake-up, as the API does."""
         body = {"name": name or next(self._names), "cpus": 1, "memory_mb": 512, "disk_gb": 1, **fields}
         request = InstanceRequest.model_validate(body)
-        created = create_instance(self.context, "system", request)
+        created = create_instance(self.context, "system", request, by=FLEET)
         assert isinstance(created, Created), created
         return created
 

@@ -16,6 +16,7 @@ from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.records import operations
 from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.instance_queries import instance_names
+from fleet.model.access.actor import FLEET
 from fleet.model.lifecycle import OperationKind
 from fleet.model.tasks.task import MoveState, Task, TaskState
 from fleet.services.base.context import Context
@@ -55,14 +56,14 @@ class DrainRig(Rig):
 
     def schedule(self, scheduling: str, *names: str) -> None:
         for name in names:
-            samples.set_scheduling(self.db, name, scheduling)
+            samples.set_scheduling(self.db, name, scheduling, by=FLEET)
 
     def limit(self, name: str, count: int) -> None:
-        node_registry.update(self.db, name, {"max_instances": count})
+        node_registry.update(self.db, name, {"max_instances": count}, by=FLEET)
         self.publish(name)
 
     def drain(self, **options: Any) -> Task:
-        return drain.start(self.context, drain.preview(self.context, "n1", **options))
+        return drain.start(self.context, drain.preview(self.context, "n1", **options), by=FLEET)
 
     def step(self, task: Task, ctx: Context | None = None) -> Task:
         execute(self.db, "UPDATE task_moves SET retry_at = 0 WHERE state = 'waiting'")
@@ -129,7 +130,7 @@ class Outage(DrainRig):
         return task
 
     def stop(self, uuid: str) -> None:
-        change_power(self.context, uuid, None, OperationKind.STOP)
+        change_power(self.context, uuid, None, OperationKind.STOP, by=FLEET)
 
     def states(self, name: str) -> dict[str, str]:
         return {domain.name: domain.state for domain in self.driver(name).domains()}

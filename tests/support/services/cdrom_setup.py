@@ -3,6 +3,7 @@
 from unittest.mock import patch
 
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.driver_errors import refused
 from fleet.model.lifecycle import OperationKind
 from fleet.services.operations.changes.change_cdrom import change_cdrom
@@ -26,13 +27,13 @@ def record_cdrom_events(db, ctx, folder):
     iso = add_iso(db, "drivers").name
     uuid = placement_setup.created(ctx, placement={"node": "with-drives"}, disk_gb=1).uuid
     finish_operations(db, worker, uuid)
-    change_cdrom(ctx, uuid, None, 1, iso)
-    change_power(ctx, uuid, None, OperationKind.STOP)
-    change_cdrom(ctx, uuid, None, 2, iso)
-    change_cdrom(ctx, uuid, None, 2, None)
+    change_cdrom(ctx, uuid, None, 1, iso, by=FLEET)
+    change_power(ctx, uuid, None, OperationKind.STOP, by=FLEET)
+    change_cdrom(ctx, uuid, None, 2, iso, by=FLEET)
+    change_cdrom(ctx, uuid, None, 2, None, by=FLEET)
     finish_operations(db, worker, uuid)
-    change_power(ctx, uuid, None, OperationKind.START)
+    change_power(ctx, uuid, None, OperationKind.START, by=FLEET)
     with without_downloads():
         finish_operations(db, worker, uuid)
-    delete_instance(ctx, uuid, None)
+    delete_instance(ctx, uuid, None, by=FLEET)
     finish_operations(db, worker, uuid)

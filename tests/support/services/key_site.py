@@ -7,6 +7,7 @@ from unittest.mock import Mock
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import namespaces
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Unauthenticated
 from fleet.services.access import revocation_file
 from fleet.services.access.admin_key import ensure_admin_key
@@ -26,7 +27,7 @@ class KeySite:
         self.db = db
         self.key_file = folder / "admin.key"
         ensure_admin_key(db, self.key_file, "c1")
-        namespaces.create(db, "shop")
+        namespaces.create(db, "shop", by=FLEET)
         self.ring = self.ring_of("shop")
         self.authenticator = Authenticator(db, SECRET, time.time, Mock())
         self.keeper = RevocationKeeper(db, self.key_file, "c1")

@@ -2,6 +2,7 @@
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import operations
+from fleet.model.access.actor import FLEET, Actor
 from fleet.model.operations.operation import OperationView
 from fleet.services.base.context import Context
 from fleet.services.operations.engine.cancel import cancel
@@ -9,12 +10,12 @@ from fleet.services.operations.engine.retry import retry
 from tests.support.services.placement_setup import process
 
 
-def cancel_operation(where: Context | Database, uuid: str, **caller) -> OperationView:
-    return cancel(*_found(where, uuid), **caller)
+def cancel_operation(where: Context | Database, uuid: str, *, by: Actor = FLEET, **caller) -> OperationView:
+    return cancel(*_found(where, uuid), by=by, **caller)
 
 
-def retry_operation(where: Context | Database, uuid: str, **caller) -> OperationView:
-    return retry(*_found(where, uuid), **caller)
+def retry_operation(where: Context | Database, uuid: str, *, by: Actor = FLEET, **caller) -> OperationView:
+    return retry(*_found(where, uuid), by=by, **caller)
 
 
 def _found(where: Context | Database, uuid: str) -> tuple[Context, OperationView]:

@@ -17,6 +17,7 @@ from fleet.ledger.db.statements import Batch, Insert, Sql
 from fleet.ledger.records import operations
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from fleet.model.config.cluster_config import cluster_key, parse_cluster_value
 from fleet.model.config.config_value import format_value
 from fleet.model.request import InstanceRequest
@@ -42,7 +43,7 @@ def context(db: Database, **config: str) -> Context:
     values = {**PLAIN, **{name.upper(): value for name, value in config.items()}}
     if ANY_NODE.first(db):
         for key, value in values.items():
-            cluster_config.store(db, key, value)
+            cluster_config.store(db, key, value, by=FLEET)
     else:
         db.unit(lambda conn: _preset(conn, values))
     state_example_settings(db)
@@ -86,7 +87,7 @@ def create(
 ) -> Outcome:
     """One create, small unless the body says otherwise."""
     request = InstanceRequest.model_validate({"cpus": 1, "memory_mb": 64, **body, **more})
-    return create_instance(ctx, namespace, request)
+    return create_instance(ctx, namespace, request, by=FLEET)
 
 
 def created(

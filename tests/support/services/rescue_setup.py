@@ -4,6 +4,7 @@ from uuid import NAMESPACE_OID, uuid5
 
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.records import images
+from fleet.model.access.actor import FLEET
 from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.model.lifecycle import OperationKind
 from fleet.services.operations.deletion.delete import delete_instance
@@ -26,7 +27,7 @@ def rescue_image(db, name="tools", *, min_disk_gb=2, arch="x86_64"):
             min_disk_gb=min_disk_gb,
             file=ImageFile("0" * 64, 1),
         )
-        images.add(db, image)
+        images.add(db, image, by=FLEET)
     return name
 
 
@@ -36,11 +37,11 @@ def record_rescue_events(db, ctx, folder):
     fleet_setup.publish(db, "rescuing", cpus=8, cpu_max_per_instance=8, disk_gb=10)
     ctx.views.refresh()
     uuid = placement_setup.created(ctx, placement={"node": "rescuing"}, disk_gb=1).uuid
-    change_power(ctx, uuid, None, OperationKind.STOP)
+    change_power(ctx, uuid, None, OperationKind.STOP, by=FLEET)
     finish_operations(db, worker, uuid)
-    rescue_instance(ctx, uuid, None, rescue_image(db))
+    rescue_instance(ctx, uuid, None, rescue_image(db), by=FLEET)
     finish_operations(db, worker, uuid)
-    end_rescue.request(ctx, uuid, end_rescue.SYSTEM_ENDED)
+    end_rescue.request(ctx, uuid, end_rescue.SYSTEM_ENDED, by=FLEET)
     finish_operations(db, worker, uuid)
-    delete_instance(ctx, uuid, None)
+    delete_instance(ctx, uuid, None, by=FLEET)
     finish_operations(db, worker, uuid)

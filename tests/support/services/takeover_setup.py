@@ -10,6 +10,7 @@ from fleet.ledger.checks import address_list, duplicate_addresses
 from fleet.ledger.networks import addresses
 from fleet.ledger.plan import Takeover
 from fleet.ledger.records import instances
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import Domain, DomainState, StopCause
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import InstanceRequest
@@ -51,7 +52,7 @@ class Site:
         host(self.ctx, "a", "lan")
         off = {"state": DomainState.SHUT_OFF, "stopped_by": StopCause.GUEST}
         self.driver.put(Domain(uuid=OLD, name="mail", vcpus=1, memory_mb=64, disk_gb=1, owned=False, **off))
-        adopt(self.ctx, "a", "mail", namespace=NAMESPACE)
+        adopt(self.ctx, "a", "mail", namespace=NAMESPACE, by=FLEET)
 
     def _driver_of(self, _node):
         return self.driver
@@ -61,7 +62,7 @@ class Site:
         return instances.get(self.db, OLD)
 
     def takeover(self):
-        return Takeover(uuid=OLD, last_start=takeovers.last_start(self.db, OLD))
+        return Takeover(uuid=OLD, last_start=takeovers.last_start(self.db, OLD), by=FLEET)
 
     def take_over(self, ctx=None, takeover=None, **fields):
         return take_over(ctx or self.ctx, takeover or self.takeover(), InstanceRequest.model_validate(MAIL | fields))
@@ -72,11 +73,11 @@ class Site:
         return uuid
 
     def power(self, uuid, kind):
-        power.change_power(self.ctx, uuid, None, OperationKind(kind))
+        power.change_power(self.ctx, uuid, None, OperationKind(kind), by=FLEET)
         finish_operations(self.db, self.worker, uuid)
 
     def delete(self, uuid):
-        delete_instance(self.ctx, uuid, None)
+        delete_instance(self.ctx, uuid, None, by=FLEET)
         finish_operations(self.db, self.worker, uuid)
 
     def watch(self):

@@ -9,6 +9,7 @@ from pycdlib import PyCdlib
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import images
+from fleet.model.access.actor import FLEET
 from fleet.model.image import Image, ImageFile, ImageFormat
 
 BIOS_LOADER = bytes(0x40) + b"\xfb\xc0\x78\x70" + bytes(2048 - 0x44)  # the mark of isolinux, which a hybrid needs
@@ -39,4 +40,4 @@ def add_iso(db: Database, name: str = "installer", size_bytes: int = 2048, **fie
     image_id = uuid4()
     usual = {"format": ImageFormat.ISO, "arch": "amd64", "min_disk_gb": 0}
     file = ImageFile(image_id.hex * 2, size_bytes)
-    return images.add(db, Image(id=str(image_id), name=name, file=file, **(usual | fields)))
+    return images.add(db, Image(id=str(image_id), name=name, file=file, **(usual | fields)), by=FLEET)

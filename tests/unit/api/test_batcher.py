@@ -5,10 +5,11 @@ import asyncio
 import pytest
 
 from fleet.api import batcher
+from fleet.model.access.actor import FLEET
 from fleet.model.request import InstanceRequest
 from fleet.services.operations.creation.create_batch import WaitingCreate
 
-CREATE = WaitingCreate("ci", InstanceRequest(cpus=1, memory_mb=1))
+CREATE = WaitingCreate("ci", InstanceRequest(cpus=1, memory_mb=1), by=FLEET)
 SECONDS = 60
 
 

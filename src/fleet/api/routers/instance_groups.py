@@ -86,7 +86,7 @@ async def create(
 
 
 def _create(ctx: Context, caller: Caller, namespace: str, body: GroupRequest, key: RetryKey | None) -> Response:
-    created = create_group(ctx, namespace, body, key)
+    created = create_group(ctx, namespace, body, key, by=caller.by)
     if isinstance(created, Refusal):
         return _refused(ctx, caller, body, created)
     if waives_backup(caller, namespace, body.instance):

@@ -191,11 +191,13 @@ async def create(request: Request, ctx: ContextDep, caller: CallerDep, body: Ins
     if body.make_room and not caller.may(Permission.CHOOSE_NODES):
         raise Forbidden("only the admin can make room, because that moves the instances of other namespaces")
     if body.make_room:
-        created = await run_sync(make_room.create, ctx, namespace, body, key, caller.by)
+        created = await run_sync(partial(make_room.create, ctx, namespace, body, key, by=caller.by))
     elif ctx.database.is_dry_run:  # a batch commits
-        created = await run_sync(create_instance, ctx, namespace, body, key)
+        created = await run_sync(partial(create_instance, ctx, namespace, body, key, by=caller.by))
     else:
-        created = await request.app.state.batcher.create(WaitingCreate(namespace, body, key), len(await request.body()))
+        created = await request.app.state.batcher.create(
+            WaitingCreate(namespace, body, key, by=caller.by), len(await request.body())
+        )
     if isinstance(created, Refusal):
         return await run_sync(_refused_create, ctx, caller, namespace, body, created)
     if waives_backup(caller, namespace, body):

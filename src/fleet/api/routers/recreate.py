@@ -63,7 +63,7 @@ async def recreate_instance(
 
     def preview() -> Response:
         snapshot = find_snapshot(ctx, caller, body.snapshot, body.namespace)
-        recreation = prepared(ctx, snapshot, name=body.name, is_admin=caller.is_admin)
+        recreation = prepared(ctx, snapshot, name=body.name, is_admin=caller.is_admin, by=caller.by)
         wanted = recreation.new.applicant.request
         explanation = explain_request(ctx, wanted, None)
         placement = explanation.as_dict(NODES_SHOWN_MAX)

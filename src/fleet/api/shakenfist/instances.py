@@ -103,7 +103,7 @@ def create(ctx: ContextDep, caller: CallerDep, body: CreateBody, retry_key: Retr
     bases = {disk.base: image_of(ctx, disk.base) for disk in body.disk if disk.base}
     images = {name: image for name, image in bases.items() if image is not None}
     request = body.request(images)
-    created = create_instance(ctx, namespace, request, retry_key, shakenfist_request=body.record(images))
+    created = create_instance(ctx, namespace, request, retry_key, shakenfist_request=body.record(images), by=caller.by)
     if isinstance(created, Refusal):
         nearest = misspellings.of_refusal(
             ctx, created.code, [body.placed_on], request.image, is_admin=caller.may(Permission.SEE_NODES)

@@ -68,6 +68,7 @@ from fleet.ledger.records import events, instances
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.instance_queries import identities, instance_names, watches
 from fleet.ledger.records.requests import idempotency
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import Admitted, Busy, Refused, Stage
 from fleet.model.capacity.resources import Amounts
 from fleet.model.capacity.supply import Need
@@ -228,7 +229,7 @@ def _grow_one(conn: Connection, plan: Plan) -> dict[Admission, Payment]:
     refunds.finish()
     if plan.guards is not None and not node.has_row:
         payload = {"node": node_rows.name_of(conn, growth.node_id)}
-        events.record(conn, "instance", growth.instance_uuid, UNGUARDED, payload, "warning")
+        events.record(conn, "instance", growth.instance_uuid, UNGUARDED, payload, "warning", by=FLEET)
     return {admission: payment}
 
 

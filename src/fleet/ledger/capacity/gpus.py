@@ -18,6 +18,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Source, Sql, from_row
 from fleet.ledger.nodes.supplies import IS_GPUS
 from fleet.ledger.records import events
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import Charge
 from fleet.model.capacity.supply import CounterKey, Holding
 from fleet.model.hardware.gpu_inventory import (
@@ -249,17 +250,17 @@ def set_bound_count(conn: Connection, key: CounterKey, count: int) -> bool:
     if surplus := bound[count:]:
         for uuid in surplus:
             UNBIND.run(conn, node_id=node_id, part=uuid, holder=holder)
-        events.record(conn, "instance", holder, CORRECTED, {**payload, "unbound_uuids": surplus}, "warning")
+        events.record(conn, "instance", holder, CORRECTED, {**payload, "unbound_uuids": surplus}, "warning", by=FLEET)
         return True
     (request,) = (charge.gpus for charge in charges.of_instance(conn, holder) if charge.node_id == node_id)
     missing = count - len(bound)
     uuids = choose_more(known.inventory(), replace(request, count=missing), holder)
     if uuids and bind(conn, node_id, holder, uuids):
         keep(conn, node_id, known.inventory(), uuids, request.namespace or "")
-        events.record(conn, "instance", holder, CORRECTED, {**payload, "bound_uuids": list(uuids)}, "warning")
+        events.record(conn, "instance", holder, CORRECTED, {**payload, "bound_uuids": list(uuids)}, "warning", by=FLEET)
         return True
     if not REPORTED_TODAY.first(conn, uuid=holder, message=CANNOT_BIND):
-        events.record(conn, "instance", holder, CANNOT_BIND, {**payload, "missing": missing}, "error")
+        events.record(conn, "instance", holder, CANNOT_BIND, {**payload, "missing": missing}, "error", by=FLEET)
     return False
 
 

@@ -13,6 +13,7 @@ from fleet.ledger.db.statements import Source, Sql
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instance_queries import watches
+from fleet.model.access.actor import FLEET, Actor
 from fleet.model.capacity.admission import Charge
 from fleet.model.scheduling.neighbour_rules import Break
 
@@ -44,7 +45,7 @@ def left_behind(conn: Connection, stays: Charge, began_us: int) -> list[Event]:
     if not breaks:
         return []
     known = recorded(conn, before.uuid, since_us=began_us)
-    return events_of(before.uuid, before.name, [broken for broken in breaks if broken not in known])
+    return events_of(before.uuid, before.name, [broken for broken in breaks if broken not in known], by=FLEET)
 
 
 def newly_broken(conn: Connection, change: Change, *, lock: bool) -> list[Break]:
@@ -59,15 +60,15 @@ def foreseen(db: Database, change: Change) -> list[Break]:
         return newly_broken(conn, change, lock=False)
 
 
-def events_of(uuid: str, name: str, breaks: Iterable[Break], by: str = "") -> list[Event]:
+def events_of(uuid: str, name: str, breaks: Iterable[Break], by: Actor) -> list[Event]:
     """Return an event on both instances for each constraint that the instance `uuid` breaks."""
     found = []
     for broken in breaks:
         common = {"rule": broken.constraint, "cause": "arrival" if broken.by_arrival else "departure"}
         about_watcher = {"instance": broken.instance, "name": broken.name, **common}
-        found.append(Event("instance", uuid, BREAKS, about_watcher, "warning", by))
+        found.append(Event("instance", uuid, BREAKS, about_watcher, "warning", by=by))
         about_cause = {"instance": uuid, "name": name, **common}
-        found.append(Event("instance", broken.instance, BROKEN, about_cause, "warning", by))
+        found.append(Event("instance", broken.instance, BROKEN, about_cause, "warning", by=by))
     return found
 
 

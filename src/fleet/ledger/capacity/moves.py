@@ -16,6 +16,7 @@ from fleet.ledger.plan import AbortMove, Outdated, Plan, ReserveCharge, Rollback
 from fleet.ledger.quotas import quota_counters
 from fleet.ledger.records import events, instances
 from fleet.ledger.records.instances import ROOT_POOL
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import Charge, Refused, Stage
 from fleet.model.capacity.quota import change_between
 from fleet.model.capacity.resources import Amounts
@@ -86,12 +87,12 @@ def end(conn: Connection, plan: Plan, wanted: SettleMove | AbortMove) -> Written
     required = plan_rows.into(batch, replace(plan, events=(*plan.events, *about_breaks)))
     if isinstance(wanted, SettleMove):
         ends = {"from_node_id": primary.node_id, "to_node_id": incoming.node_id}
-        events.record(batch, "instance", uuid, "instance move settled", ends)
+        events.record(batch, "instance", uuid, "instance move settled", ends, by=FLEET)
         if options_of(incoming.holdings) != options_of(primary.holdings):  # it has moved for a resize
             instances.set_options(batch, uuid, options_of(incoming.holdings))
     else:
         payload = {"node_id": primary.node_id, "refused_node_id": incoming.node_id, "reason": wanted.reason}
-        events.record(batch, "instance", uuid, "instance move aborted", payload, "warning")
+        events.record(batch, "instance", uuid, "instance move aborted", payload, "warning", by=FLEET)
     plan_rows.check(required, batch.send())
     quota_counters.add(conn, primary.namespace, change_between(held, [stays]))
     refunds.to_payer(primary.payer, (primary.paid - stays.amounts).floored(), primary.exclusive - exclusive)

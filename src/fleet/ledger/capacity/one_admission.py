@@ -16,6 +16,7 @@ from fleet.ledger.capacity import charges, locked_neighbours
 from fleet.ledger.capacity.storages import Mount
 from fleet.ledger.plan import AddCharge, Growth, Plan, ReserveCharge, ResizeCharge
 from fleet.ledger.records.events import Event
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import NOTHING, Admitted, Charge
 from fleet.model.capacity.resources import Amounts, DimensionFigure
 from fleet.model.capacity.supply import Holding, totals_of
@@ -140,7 +141,7 @@ class Admission:
         if self.breaks:
             assert growth.arrival is not None, "only tags can break a constraint"
             name = self.plan.instance.request.name if self.plan.instance else growth.arrival.name
-            events += locked_neighbours.events_of(growth.instance_uuid, name, self.breaks)
+            events += locked_neighbours.events_of(growth.instance_uuid, name, self.breaks, by=FLEET)
         return replace(self.plan, events=tuple(events))
 
     def outcome(self, payment: Payment, over_resources: tuple[DimensionFigure, ...]) -> Admitted:

@@ -12,6 +12,7 @@ from fleet.ledger.db.statements import Batch, Sql, each
 from fleet.ledger.nodes import node_rows
 from fleet.ledger.plan import Growth, GuardRefused
 from fleet.ledger.records import events
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import Stage
 from fleet.model.capacity.resources import Amounts, DimensionFigure
 
@@ -83,5 +84,5 @@ def record_overage(conn: Connection, growth: Growth, over: tuple[DimensionFigure
     node = node_rows.name_of(conn, growth.node_id)
     uuid = growth.instance_uuid
     payload = {"node": node, "namespace": growth.namespace, "claim_dimensions": [figure.as_dict() for figure in over]}
-    events.record(conn, "instance", uuid, OVER_CLAIM, payload, "warning")
-    events.record(conn, "namespace", growth.namespace, OVER_CLAIM, {**payload, "instance": uuid}, "warning")
+    events.record(conn, "instance", uuid, OVER_CLAIM, payload, "warning", by=FLEET)
+    events.record(conn, "namespace", growth.namespace, OVER_CLAIM, {**payload, "instance": uuid}, "warning", by=FLEET)

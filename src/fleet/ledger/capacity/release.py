@@ -16,6 +16,7 @@ from fleet.ledger.nodes import node_rows
 from fleet.ledger.plan import Plan, ReleaseCharges
 from fleet.ledger.quotas import quota_counters
 from fleet.ledger.records import events
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import NOTHING, Charge
 from fleet.model.capacity.quota import change_between
 from fleet.model.capacity.resources import DIMENSIONS, Amounts
@@ -103,7 +104,9 @@ class Credits:
     def finish(self) -> None:
         self.totals.apply(self._conn)
         for payload in self.clamped:
-            events.record(self._conn, "instance", self._uuid, CLAMPED, {**payload, "released": self._uuid}, "warning")
+            events.record(
+                self._conn, "instance", self._uuid, CLAMPED, {**payload, "released": self._uuid}, "warning", by=FLEET
+            )
 
     def _clamp(self, owner: str, row: Record, prefix: str, amounts: Amounts) -> Amounts:
         """Return the part of `amounts` that the row's counters hold, and note the rest."""
@@ -146,9 +149,9 @@ def release(conn: Connection, plan: Plan, wanted: ReleaseCharges) -> Released | 
             payload = {"node": node["name"], **payload, **columns_of(node_used=used)}
         else:
             payload = {"node": None, "node_id": charge.node_id, **payload}
-        events.record(batch, "instance", uuid, RELEASED, {**payload, **wanted.about})
+        events.record(batch, "instance", uuid, RELEASED, {**payload, **wanted.about}, by=FLEET)
     if wanted.about and not held:
-        events.record(batch, "instance", uuid, RELEASED, {"charges": 0, **wanted.about})
+        events.record(batch, "instance", uuid, RELEASED, {"charges": 0, **wanted.about}, by=FLEET)
     quota_counters.LOCK.into(batch, names={charge.namespace for charge in held})
     results = batch.send()
     if results[0].matched != len(held):

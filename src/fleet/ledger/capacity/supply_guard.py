@@ -13,6 +13,7 @@ from fleet.ledger.db.statements import Record
 from fleet.ledger.nodes import kept_devices, node_rows
 from fleet.ledger.plan import Growth, Plan, ReserveCharge, ResizeCharge
 from fleet.ledger.records.events import Event
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import Charge, Refused, Stage
 from fleet.model.capacity.resources import Amounts, DimensionFigure
 from fleet.model.capacity.stock import Stock
@@ -101,7 +102,7 @@ def _gpu_event(growth: Growth, chosen: Sequence[Holding]) -> Event:
     if GPUS not in totals_of(chosen):
         message = "gpus of an instance are not known where its domain is"
         wanted = {"node_id": growth.node_id, "gpus": growth.gpus.count}
-        return Event("instance", growth.instance_uuid, message, wanted, "error")
+        return Event("instance", growth.instance_uuid, message, wanted, "error", by=FLEET)
     uuids = uuids_of(chosen)
     bound = {"node_id": growth.node_id, "gpu_uuids": list(uuids), "gpus_counted": growth.gpus.count - len(uuids)}
-    return Event("instance", growth.instance_uuid, "gpus bound to instance", bound)
+    return Event("instance", growth.instance_uuid, "gpus bound to instance", bound, by=FLEET)

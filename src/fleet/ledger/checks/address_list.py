@@ -22,6 +22,7 @@ from fleet.ledger.db.statements import Sql
 from fleet.ledger.networks import address_dependencies, addresses, members, records
 from fleet.ledger.networks.addresses import EVERY_NETWORK, Address, Holder, Role
 from fleet.ledger.records import events
+from fleet.model.access.actor import FLEET
 from fleet.model.instances.stored_request import StoredRequest
 
 DUPLICATE: Final = "two instances have the same address"
@@ -113,7 +114,7 @@ def _add(instances: Sequence[Unlisted], conn: Connection) -> list[Duplicate]:
             duplicates.append(Duplicate(address, holder, instance))
             if instance.listed != "duplicate":
                 payload = {**address._asdict(), "instances": [holder.uuid, instance.uuid]}
-                events.record(conn, "cluster", "cluster", DUPLICATE, payload, "warning")
+                events.record(conn, "cluster", "cluster", DUPLICATE, payload, "warning", by=FLEET)
     for instance in instances:
         MARK.run(conn, uuid=instance.uuid, listed=marks[instance.uuid], as_of_us=instance.updated_at_us)
     return duplicates

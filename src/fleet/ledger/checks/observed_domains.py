@@ -15,9 +15,9 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, to_json
 from fleet.ledger.nodes import node_rows, returning, supplies
 from fleet.ledger.plan import AddCharge, Growth, Plan, RedirectCharge
-from fleet.ledger.records import events
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import ROOT_POOL, InstanceChange
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import Admitted
 from fleet.model.capacity.resources import DimensionFigure
 from fleet.model.capacity.stock import Stock
@@ -158,7 +158,7 @@ def report(db: Database, node_id: int, differences: Mapping[str, str], new_event
     def write(conn: Connection) -> None:
         REPORT.run(conn, node_id=node_id, differences=to_json(differences))
         for event in new_events:
-            events.record(conn, *event[:5])
+            event.write(conn)
 
     db.unit(write)
 
@@ -186,7 +186,7 @@ def record(db: Database, seen: Growth, rows: Plan) -> bool:
             sleepy=old.sleepy,
         )
     payload = {"node_id": seen.node_id, "previous_node_ids": [charge.node_id for charge in held], "enforce": False}
-    event = Event("instance", uuid, RECORDED, {**payload, **growth.amounts.as_dict()}, "warning")
+    event = Event("instance", uuid, RECORDED, {**payload, **growth.amounts.as_dict()}, "warning", by=FLEET)
     moved = InstanceChange(uuid=uuid, node_id=seen.node_id, optional=True)
     (outcome,) = apply(db, [replace(rows, charge=growth, changes=(*rows.changes, moved), events=(*rows.events, event))])
     if isinstance(outcome, Admitted) and (row := COUNTERS.first(db, node_id=seen.node_id)):
@@ -194,8 +194,8 @@ def record(db: Database, seen: Growth, rows: Plan) -> bool:
         figures += _resource_figures(db, growth)
         if over := [figure.as_dict() for figure in figures if figure.exceeded]:
             payload = {"node": row["name"], "failing_stage": "node", "dimensions": over}
-            on_instance = Event("instance", uuid, DESPITE_GUARD, payload, "error")
-            on_node = Event("node", row["name"], DESPITE_GUARD, {**payload, "instance": uuid}, "error")
+            on_instance = Event("instance", uuid, DESPITE_GUARD, payload, "error", by=FLEET)
+            on_node = Event("node", row["name"], DESPITE_GUARD, {**payload, "instance": uuid}, "error", by=FLEET)
             apply(db, [Plan(events=(on_instance, on_node))])
     return isinstance(outcome, Admitted)
 

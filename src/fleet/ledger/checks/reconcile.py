@@ -23,6 +23,7 @@ from fleet.ledger.nodes import node_rows
 from fleet.ledger.quotas import quota_counters
 from fleet.ledger.records import events
 from fleet.ledger.records.control_plane import leases
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.resources import CLUSTER_DIMENSIONS
 from fleet.model.capacity.supply import NO_NODE
 from fleet.model.config.cluster_config import ClusterConfig
@@ -152,7 +153,7 @@ def _correct(conn: Connection, fix: Callable[[Connection, Any], Figures], kind: 
     for figure, (old, new) in wrong(fix(conn, key)).items():
         corrections.append(Correction(row, figure, old, new, timeline[1]))
         payload = {"row": row, "figure": figure, "old": old, "new": new, "difference": new - old}
-        events.record(conn, *timeline, CORRECTED, payload, "warning")
+        events.record(conn, *timeline, CORRECTED, payload, "warning", by=FLEET)
     return corrections
 
 
@@ -202,6 +203,6 @@ def _recount(conn: Connection, node_id: int) -> bool | None:
     counted = not row["counted"]
     SET_COUNTED.run(conn, node_id=node_id, counted=counted)
     payload = {"counted": counted, "sample_age_seconds": round(row["age_us"] / 1_000_000)}
-    events.record(conn, "node", row["name"] or str(node_id), "node capacity counted changed", payload)
+    events.record(conn, "node", row["name"] or str(node_id), "node capacity counted changed", payload, by=FLEET)
     totals.update(conn, row, {**row, "counted": counted})
     return counted

@@ -8,6 +8,7 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Sql
 from fleet.ledger.records import events
+from fleet.model.access.actor import FLEET
 
 ENDED = "reconcile pass ended"
 FAILED = "reconcile pass failed"
@@ -38,11 +39,11 @@ class FailedPass:
 
 
 def record_ended(conn: Connection, payload: Record) -> None:
-    events.record(conn, "cluster", "reconciler", ENDED, payload)
+    events.record(conn, "cluster", "reconciler", ENDED, payload, by=FLEET)
 
 
 def record_failed(conn: Connection, payload: Record) -> None:
-    events.record(conn, "cluster", "reconciler", FAILED, payload, "error")
+    events.record(conn, "cluster", "reconciler", FAILED, payload, "error", by=FLEET)
 
 
 def last(db: Database) -> LastPass | None:

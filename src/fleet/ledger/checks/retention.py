@@ -21,6 +21,7 @@ from fleet.ledger.records.control_plane.summaries import Subject
 from fleet.ledger.records.history.usage import USAGE
 from fleet.ledger.records.requests import idempotency
 from fleet.ledger.records.snapshots.descents import MAY_HAVE_REPLACED
+from fleet.model.access.actor import FLEET
 from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.power import power_events
 
@@ -184,7 +185,7 @@ def _delete_instances(conn: Connection, values: Record) -> int:
     if (notice_age_us := NOTICE_AGE.scalar(conn)) is None:
         KEEP_NOTICE.run(conn)
         payload = {"older_than_days": values["age_us"] // 1_000_000 // DAY_SECONDS, "starts_in_days": NOTICE_DAYS}
-        events.record(conn, "cluster", "cluster", NOTICE, payload, "warning")
+        events.record(conn, "cluster", "cluster", NOTICE, payload, "warning", by=FLEET)
         return 0
     if notice_age_us < NOTICE_DAYS * DAY_SECONDS * 1_000_000:
         return 0

@@ -11,11 +11,11 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.excerpt import Excerpt
 from fleet.ledger.db.statements import Sql, each, from_row
 from fleet.ledger.nodes.releases import IS_REFUSED
+from fleet.model.access.actor import FLEET, MAINTENANCE, RECOVERY, TIMER
 from fleet.model.nodes.sample import NETWORK_PROBLEM, UNDELETABLE_POOLS, network_problem, offline_networks
 from fleet.model.operations.operation import AFTER_RESTART, SCHEDULED
 from fleet.model.operations.operation_params import ResizeParams
 from fleet.model.tasks.maintenance import IN_MAINTENANCE
-from fleet.model.tasks.task import TIMER, TaskKind
 
 FAILURE_SECONDS: Final = 86_400
 EXAMINED_MAX: Final = 500  # recent failures, and as many instances that a failure has left behind
@@ -72,7 +72,7 @@ _PURPOSE = f"""CASE WHEN #.kind IN ('start', 'stop', 'reboot', 'sleep') THEN 'po
     WHEN #.kind = 'evacuate' THEN 'migrate' ELSE #.kind END"""
 _IS_OWN = f"""o.kind IN ('evacuate', 'clean', 'sleep', 'repair_disks') OR o.step IN ('{SCHEDULED}', '{AFTER_RESTART}')
     OR EXISTS (SELECT 1 FROM task_moves m JOIN tasks t ON t.id = m.task_id
-        WHERE m.operation_id = o.uuid AND COALESCE(t.started_by, '') IN ('', '{TIMER}', '{TaskKind.MAINTENANCE}'))"""
+        WHERE m.operation_id = o.uuid AND t.started_by IN ('{FLEET}', '{RECOVERY}', '{TIMER}', '{MAINTENANCE}'))"""
 # A clean-up concerns the files on one node, so it matters even after its instance has gone.
 UNRESOLVED = Sql(f"""
     SELECT o.uuid, {_IS_OWN} AS is_own

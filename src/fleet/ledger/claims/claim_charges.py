@@ -11,6 +11,7 @@ from fleet.ledger.capacity import cluster
 from fleet.ledger.db.statements import Batch, Record, Sql, amounts_of, columns_of, each
 from fleet.ledger.plan import GuardRefused
 from fleet.ledger.records import events
+from fleet.model.access.actor import FLEET, Actor
 from fleet.model.capacity.admission import NOTHING, Stage
 from fleet.model.capacity.resources import EXCLUSIVE_DIMENSIONS, Amounts
 from fleet.model.errors import InvariantViolation
@@ -111,7 +112,7 @@ def fold_expired(conn: Connection, uuid: str) -> bool:
     return True
 
 
-def delete(conn: Connection, uuid: str, *, by: str, request_event: str = "") -> Record | None:
+def delete(conn: Connection, uuid: str, *, by: Actor, request_event: str = "") -> Record | None:
     """Delete a claim and return its last row, or None if there is none. An expired claim is folded first."""
     if (row := LOCK.first(conn, uuid=uuid)) is None:
         return None
@@ -130,14 +131,14 @@ def delete(conn: Connection, uuid: str, *, by: str, request_event: str = "") -> 
     return last
 
 
-def record_event(conn: Connection, row: Record, message: str, payload: Record, by: str = "") -> None:
+def record_event(conn: Connection, row: Record, message: str, payload: Record, by: Actor) -> None:
     for kind, name in (("claim", row["uuid"]), ("namespace", row["namespace"])):
         events.record(conn, kind, name, message, {"claim": row["uuid"], **payload}, by=by)
 
 
 def _fold(conn: Connection, row: Record) -> None:
     FOLD.run(conn, row)
-    record_event(conn, row, "namespace claim expired, usage folded", _figures(row))
+    record_event(conn, row, "namespace claim expired, usage folded", _figures(row), by=FLEET)
 
 
 def _return_to_cluster(conn: Connection, row: Record) -> None:

@@ -25,6 +25,7 @@ from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.requests import idempotency
 from fleet.model import custom_resources
+from fleet.model.access.actor import Actor
 from fleet.model.capacity.payer import Headroom
 from fleet.model.capacity.resources import CLUSTER_DIMENSIONS, EXCLUSIVE_DIMENSIONS, Amounts, DimensionFigure
 from fleet.model.errors import ClaimDeleteFailed, DatabaseUnavailable, InvariantViolation
@@ -125,7 +126,7 @@ def grant(
     lifetime: ClaimLifetime,
     *,
     uuid: str,
-    by: str = "",
+    by: Actor,
     keyed: idempotency.Keyed | None = None,
     resources: Mapping[str, int] | None = None,
 ) -> Granted | ClaimRefused:
@@ -181,7 +182,7 @@ def change(
     limits: Mapping[str, int],
     lifetime: ClaimLifetime | None = None,
     *,
-    by: str = "",
+    by: Actor,
     resources: Mapping[str, int | None] | None = None,
     expected: Values | None = None,
 ) -> Granted | ClaimRefused:
@@ -236,7 +237,7 @@ def change(
     return _or_refusal(db, lambda: db.unit(work))
 
 
-def delete(db: Database, uuid: str, *, expected: Values | None = None, by: str = "") -> ClaimView | None:
+def delete(db: Database, uuid: str, *, expected: Values | None = None, by: Actor) -> ClaimView | None:
     """Delete a claim and return it, or None if there is none. After `ClaimDeleteFailed` the claim is unchanged."""
 
     def work(conn: Connection) -> ClaimView | None:

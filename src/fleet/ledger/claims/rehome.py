@@ -12,6 +12,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, amounts_of, each
 from fleet.ledger.records import events
 from fleet.ledger.records.control_plane import leases
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.resources import Amounts
 
 BATCH = 100
@@ -47,7 +48,7 @@ def rehome(db: Database, lease: leases.LeaderLease, uuid: str, namespace: str) -
             return 0
         SET_PAYER.run(conn, ids=[row["id"] for row in rows], uuid=uuid)
         payload = {"claim": uuid, "charges": len(rows), "cpus": amounts.cpus, "memory_mb": amounts.memory_mb}
-        events.record(conn, "namespace", namespace, "charges given to the namespace claim", payload)
+        events.record(conn, "namespace", namespace, "charges given to the namespace claim", payload, by=FLEET)
         claim_charges.update_overage(conn, claim, before=-amounts)
         # A shortfall needs no event here: the same pass corrects the cluster's counters, and records that.
         Credits(conn, "").to_payer(None, amounts)

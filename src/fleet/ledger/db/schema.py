@@ -374,6 +374,7 @@ table(
     column("history_at", Moment, "0", since=29),  # the last reading of `records/snapshots/history_clock.py`
     # Of a recreated instance (`model/instances/identity.py`).
     column("identity_uuid", Uuid, null=True, index=True, since=34),
+    column("created_by", String(255), "", since=53),
     column("is_backup_waived", Boolean, "0", since=41),  # see `records/snapshots/unsaved_guests.py`
     index("namespace", "created_at"),
     index("namespace", "name", since=14),
@@ -689,6 +690,7 @@ table(
     column("deadline_at", Moment, null=True, since=12),
     column("failed_lease", Amount, null=True, since=13),  # the last lease whose failure counted against the node
     column("waits_for", String(16), null=True, since=24),  # a `DiskWait`; the end of each attempt sets it
+    column("requested_by", String(255), "", since=53),
     index("state", "next_attempt_at"),
     index("node_id", "state"),
     index("namespace", "created_at"),
@@ -768,7 +770,7 @@ table(
     column("node", Name),
     column("action", String(8)),
     column("state", String(16), index=True),
-    column("requested_by", String(255)),  # empty for an automatic one
+    column("requested_by", String(255)),
     column("reason", Text),
     column("power", String(8), null=True),
     column("outage_at", Moment, null=True, since=22),  # the node's last sample, if it was missing at the request

@@ -13,6 +13,7 @@ from fleet.ledger.records import events
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.requests import idempotency
 from fleet.ledger.records.requests.idempotency import Keyed
+from fleet.model.access.actor import Actor
 from fleet.model.errors import Conflict, NoSuch
 from fleet.model.expected_values import Values, require_as_expected, require_unchanged
 from fleet.model.networks.cluster_network import ClusterNetwork
@@ -27,7 +28,7 @@ UPDATE = Sql("UPDATE networks SET definition = :definition WHERE node_network = 
 DELETE = Sql("DELETE FROM networks WHERE node_network = :node_network")
 
 
-def create(db: Database, network: ClusterNetwork, keyed: Keyed | None = None, *, by: str = "") -> None:
+def create(db: Database, network: ClusterNetwork, keyed: Keyed | None = None, *, by: Actor) -> None:
     def work(conn: Connection) -> bool:
         if network.range:
             unknown_guests.mark_reporting(conn)
@@ -48,9 +49,7 @@ def create(db: Database, network: ClusterNetwork, keyed: Keyed | None = None, *,
     _hold_late_reports(db, network)
 
 
-def update(
-    db: Database, name: str, changes: Mapping[str, Any], *, expected: Values | None = None, by: str = ""
-) -> None:
+def update(db: Database, name: str, changes: Mapping[str, Any], *, expected: Values | None = None, by: Actor) -> None:
     def work(conn: Connection) -> ClusterNetwork:
         if any(_gains_range(network, changes) for network, _ in records.listing(conn, name)):
             unknown_guests.mark_reporting(conn)
@@ -79,7 +78,7 @@ def update(
         _hold_late_reports(db, network)
 
 
-def delete(db: Database, name: str, *, expected: Values | None = None, by: str = "") -> None:
+def delete(db: Database, name: str, *, expected: Values | None = None, by: Actor) -> None:
     def work(conn: Connection) -> str:
         network = _lock(conn, name)
         require_as_expected(expected, network.model_dump())

@@ -21,6 +21,7 @@ from sqlalchemy import Connection
 from fleet.ledger.db.statements import Record, Source, Sql
 from fleet.ledger.networks import records
 from fleet.ledger.records import events
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict
 from fleet.model.networks.cluster_network import ClusterNetwork
 from fleet.model.nodes.node import Offer
@@ -89,4 +90,6 @@ def announce(conn: Connection, node: str, before: Mapping[str, Any], after: Mapp
         added = set(offer.other_names(network.node_network)).difference(earlier.other_names(network.node_network))
         for name in sorted(added) if network.is_guarded else ():
             payload = {"network": network.name, "second_name": name}
-            events.record(conn, "node", node, "node has a second name for a restricted bridge", payload, "warning")
+            events.record(
+                conn, "node", node, "node has a second name for a restricted bridge", payload, "warning", by=FLEET
+            )

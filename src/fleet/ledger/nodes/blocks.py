@@ -9,6 +9,7 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Source, Sql, to_json
 from fleet.ledger.records import events
+from fleet.model.access.actor import Actor
 from fleet.model.fencing.blocks import Block, BlockState
 from fleet.model.storage.storage_pools import PoolSample
 
@@ -91,7 +92,7 @@ def add_unknown(conn: Connection, address: str) -> Block:
     return GET.load(Block, conn, name=address)[0]
 
 
-def request(db: Database, node: str, request_id: str, by: str) -> None:
+def request(db: Database, node: str, request_id: str, by: Actor) -> None:
     """Have the reconciler block a node, if it has addresses. Each new `request_id` needs a new read-back."""
     block = get(db, node)
     if block is None or not block.addresses or block.request_id == request_id:
@@ -105,7 +106,7 @@ def request(db: Database, node: str, request_id: str, by: str) -> None:
     db.unit(write)
 
 
-def update(conn: Connection, old: Block, new: Block, by: str = "") -> Block | None:
+def update(conn: Connection, old: Block, new: Block, by: Actor) -> Block | None:
     """Return the stored block. None: the row has changed since `old` was read."""
     written = UPDATE.run(
         conn,
@@ -129,6 +130,6 @@ def forget(db: Database) -> None:
     db.unit(FORGET.run)
 
 
-def _record_event(conn: Connection, block: Block, state: BlockState, reason: str, by: str) -> None:
+def _record_event(conn: Connection, block: Block, state: BlockState, reason: str, by: Actor) -> None:
     payload = {"state": str(state), "addresses": block.all_addresses, "reason": reason}
     events.record(conn, "node", block.name, "node block changed", payload, "warning" if reason else "info", by=by)

@@ -13,6 +13,7 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import drains, samples
+from fleet.model.access.actor import FLEET
 from fleet.model.nodes.node import Scheduling
 
 # What an operator has chosen for the node `n`. A wave closes it automatically, while it still has guests.
@@ -28,6 +29,6 @@ MARK = Sql("UPDATE nodes SET auto_cordoned = 1 WHERE id = :node_id")
 def cordon_automatically(conn: Connection, name: str) -> None:
     node_id, _ = drains.lock_node(conn, name)
     chosen = CHOSEN.scalar(conn, node_id=node_id)
-    samples.write_scheduling(conn, name, Scheduling.CORDONED)
+    samples.write_scheduling(conn, name, Scheduling.CORDONED, by=FLEET)
     if chosen == Scheduling.ENABLED:
         MARK.run(conn, node_id=node_id)

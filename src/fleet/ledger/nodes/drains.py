@@ -12,6 +12,7 @@ from fleet.ledger.db.statements import Source, Sql
 from fleet.ledger.nodes import node_rows, samples
 from fleet.ledger.records.instances import ROOT_POOL
 from fleet.ledger.records.task_state import tasks
+from fleet.model.access.actor import Actor
 from fleet.model.custom_resources import amounts_of
 from fleet.model.disks import Disk, disks_from_json, with_root
 from fleet.model.lifecycle import InstanceState
@@ -115,17 +116,17 @@ def begin(conn: Connection, task: Task, deadline_seconds: int) -> Task:
     return tasks.insert(conn, replace(task, params=params.stored()), deadline_seconds)
 
 
-def finish(conn: Connection, task: Task, state: TaskState, reason: str, by: str | None = None) -> bool:
+def finish(conn: Connection, task: Task, state: TaskState, reason: str, ended_by: Actor | None = None) -> bool:
     """End the task and cordon the node. A cancelled drain restores the scheduling that it found."""
     node_id, scheduling = lock_node(conn, task.node)
     if (state is TaskState.DONE and not is_drained(conn, node_id, task)) or not tasks.finish(
-        conn, task, state, reason, by
+        conn, task, state, reason, ended_by
     ):
         return False
     if scheduling == Scheduling.DRAINING:
         reopens = state is TaskState.CANCELLED and DrainParams.of(task.params).was_enabled
         next_scheduling = Scheduling.ENABLED if reopens else Scheduling.CORDONED
-        samples.write_scheduling(conn, task.node, next_scheduling, by or "", is_in_wave=task.is_in_wave)
+        samples.write_scheduling(conn, task.node, next_scheduling, ended_by or task.by, is_in_wave=task.is_in_wave)
     return True
 
 

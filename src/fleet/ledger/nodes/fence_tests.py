@@ -11,14 +11,15 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.statements import Source, Sql, to_json
 from fleet.ledger.records.control_plane import summaries
+from fleet.model.access.actor import RECOVERY
 
 _PREFIX: Final = "fence-test/"
 RESULTS = Sql("""
     SELECT content, updated_at, ({now} - updated_at) / 1e6 AS age_seconds FROM summaries
     WHERE name LIKE :pattern [AND INSTR(content, :field) > 0]
 """)
-CHECKED_SINCE = Sql("""
-    SELECT 1 FROM fencings WHERE node = :node AND action = 'check' AND state = 'done' AND requested_by <> ''
+CHECKED_SINCE = Sql(f"""
+    SELECT 1 FROM fencings WHERE node = :node AND action = 'check' AND state = 'done' AND requested_by <> '{RECOVERY}'
         AND finished_at > :since LIMIT 1
 """)
 PRESENT = Sql("SELECT name FROM nodes WHERE state IN ('active', 'error') [AND name = :node]")

@@ -9,6 +9,7 @@ from fleet.ledger.db.statements import Source, Sql, from_row
 from fleet.ledger.nodes import cordons, fencing_order, maintenance_nodes, returns
 from fleet.ledger.records import events
 from fleet.ledger.records.task_state import tasks
+from fleet.model.access.actor import ACTOR_CHARACTERS_MAX, RECOVERY, Actor
 from fleet.model.fencing.fencing import PICK_UP_SECONDS, FenceAction, Fencing, FencingState, Power
 from fleet.model.tasks.task import DEADLINE_SECONDS, Task, TaskKind, TaskState
 
@@ -49,11 +50,11 @@ FINISH = Sql("""
 """)
 # The failure of a node that is not missing is shown for a while, so that an alert can see it.
 # A later success does not make up for it while guests are down and shown as running.
-FAILED = Sql("""
+FAILED = Sql(f"""
     SELECT DISTINCT f.node FROM fencings f JOIN nodes n ON n.name = f.node
     LEFT JOIN scheduler_node_capacity c ON c.node_id = n.id
-    WHERE f.state IN ('failed', 'interrupted') AND (f.action = 'off' OR f.requested_by = '')
-        AND (f.finished_at > {now} - 900 * 1000000 OR (n.state = 'missing' AND f.finished_at > c.sample_at))
+    WHERE f.state IN ('failed', 'interrupted') AND (f.action = 'off' OR f.requested_by = '{RECOVERY}')
+        AND (f.finished_at > {{now}} - 900 * 1000000 OR (n.state = 'missing' AND f.finished_at > c.sample_at))
         AND (NOT EXISTS (SELECT 1 FROM fencings later WHERE later.node = f.node AND later.action = 'off'
             AND later.state = 'done' AND later.created_at > f.created_at)
             OR (n.state = 'missing'
@@ -65,7 +66,7 @@ FAILED = Sql("""
 
 def insert(conn: Connection, fencing: Fencing) -> Fencing:
     """Store a fencing. If the same one is still open, as after a lost reply, return that instead."""
-    fencing = replace(fencing, by=fencing.by[: events.BY_CHARACTERS])
+    fencing = replace(fencing, by=Actor(fencing.by[:ACTOR_CHARACTERS_MAX]))
     stored = GET.load(Fencing, conn, id=fencing.id) or SAME.load(Fencing, conn, **asdict(fencing))
     if stored:
         return stored[0]
@@ -110,8 +111,8 @@ def finish_with_evacuation(conn: Connection, ended: Fencing, evacuation: Task, r
         returns.begin(conn, ended.node, returns_from, has_cut_power=ended.action is FenceAction.OFF)
     earlier = tasks.running(conn, TaskKind.EVACUATE, ended.node)
     if earlier and earlier.is_blocked_only and not evacuation.is_blocked_only:
-        tasks.finish(conn, earlier, TaskState.CANCELLED, SUPERSEDED, by="")
-    tasks.insert(conn, evacuation, DEADLINE_SECONDS)
+        tasks.finish(conn, earlier, TaskState.CANCELLED, SUPERSEDED, ended_by=RECOVERY)
+    tasks.insert(conn, replace(evacuation, by=RECOVERY), DEADLINE_SECONDS)
     maintenance_nodes.KEEP_CORDONED.run(conn, node=ended.node)  # else its wave would open it again
 
 

@@ -15,6 +15,7 @@ from fleet.ledger.capacity.gpus import HeldUnit, NodeGpus
 from fleet.ledger.db.statements import Record, Sql, each, to_json
 from fleet.ledger.nodes import kept_devices
 from fleet.ledger.records import events
+from fleet.model.access.actor import FLEET, Actor
 from fleet.model.capacity.supply import CounterKey
 from fleet.model.errors import Conflict, InvalidRequest
 from fleet.model.hardware.gpu_inventory import (
@@ -71,7 +72,7 @@ class GpuListing:
     slices: Sequence[ReportedUnit] | None = None
     unseen_addresses: Collection[str] = ()  # of cards that are on the bus, but that the driver cannot report
     strict: bool = False  # a problem raises `InvalidRequest` or `Conflict`; otherwise only that unit is skipped
-    by: str = ""  # empty if the node measured it
+    by: Actor
 
 
 def refresh(conn: Connection, node: Record, report: GpuListing) -> list[str]:
@@ -162,7 +163,7 @@ def _unseen_cards(known: NodeGpus, report: GpuListing) -> Units:
     return unseen
 
 
-def _take_over(conn: Connection, node: Record, uuids: Sequence[str], by: str) -> dict[str, str]:
+def _take_over(conn: Connection, node: Record, uuids: Sequence[str], by: Actor) -> dict[str, str]:
     """Take unbound units that are missing on other nodes. Return the conflicts with other nodes, by uuid."""
     conflicts = {}
     for row in ELSEWHERE.run(conn, uuids=uuids, node_id=node["id"]).all() if uuids else ():
@@ -211,11 +212,11 @@ def _bind_counted(conn: Connection, node: Record) -> None:
             counted = CounterKey(row.node_id, name_of(request.profile))
             holdings.give_back(conn, row.instance_uuid, Counter({counted: request.count}))
             message = "counted gpus of an instance are bound to cards"
-            events.record(conn, "instance", row.instance_uuid, message, payload, "warning")
+            events.record(conn, "instance", row.instance_uuid, message, payload, "warning", by=FLEET)
         else:
             _record_on_both(conn, "counted gpus of an instance match no free cards", payload, "error")
 
 
 def _record_on_both(conn: Connection, message: str, payload: Record, level: str) -> None:
     for kind in ("instance", "node"):
-        events.record(conn, kind, payload[kind], message, payload, level)
+        events.record(conn, kind, payload[kind], message, payload, level, by=FLEET)

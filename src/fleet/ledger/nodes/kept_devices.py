@@ -14,6 +14,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Source, Sql
 from fleet.ledger.nodes import node_rows, supplies
 from fleet.ledger.records import events
+from fleet.model.access.actor import Actor
 from fleet.model.capacity.supply import UNKNOWN_NAMESPACE, Holding, Supply
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.hardware.gpu_report import Unit
@@ -128,7 +129,7 @@ def _kinds(supply: Supply) -> set[str]:
     return {device.kind for device in DeviceGroup.of(supply).devices}
 
 
-def release(db: Database, node_id: int, node: str, names: Collection[str], *, by: str) -> None:
+def release(db: Database, node_id: int, node: str, names: Collection[str], *, by: Actor) -> None:
     """Open the IOMMU groups with these PCI addresses or GPU uuids to all namespaces. This is safe to repeat."""
     wanted = {name.lower() for name in names}
 

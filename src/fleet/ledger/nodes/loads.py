@@ -16,6 +16,7 @@ from fleet.ledger.db.excerpt import Excerpt
 from fleet.ledger.db.row_by_row import chunks
 from fleet.ledger.db.statements import Sql, each
 from fleet.ledger.records import events
+from fleet.model.access.actor import FLEET
 from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.nodes import pressure
 from fleet.model.nodes.load import GUEST_FRACTIONS, GuestLoad, NodeLoad, reported_figures
@@ -89,9 +90,9 @@ def with_pressure(
     for cause in sorted({*before} ^ {*now}):
         payload = {"cause": cause, **load.as_metrics()}
         if cause in now:
-            events.record(conn, "node", sample.node_name, PRESSURE_BEGAN, payload, "warning")
+            events.record(conn, "node", sample.node_name, PRESSURE_BEGAN, payload, "warning", by=FLEET)
         else:
-            events.record(conn, "node", sample.node_name, "node pressure ended", payload, "info")
+            events.record(conn, "node", sample.node_name, "node pressure ended", payload, "info", by=FLEET)
     measured = {name: value for name, value in sample.metrics.items() if name not in pressure.STATE_METRICS}
     return replace(sample, metrics=measured | state)
 

@@ -13,6 +13,7 @@ from fleet.ledger.db.statements import Batch, Insert, Source, Sql, to_json
 from fleet.ledger.nodes import drains, node_rows, returns, samples
 from fleet.ledger.records import events
 from fleet.ledger.records.task_state import displaced_guests, maintenance_guests, tasks
+from fleet.model.access.actor import FLEET, Actor
 from fleet.model.errors import Conflict
 from fleet.model.expected_values import Values
 from fleet.model.nodes.node import Scheduling
@@ -127,7 +128,9 @@ def begin_wave(
         return
     displaced_guests.store(conn, notes)
     for planned in planned_drains:
-        if change_state(conn, Member(node=planned.node, task_id=task.id, wave=wave), MaintenanceState.DRAINING):
+        if change_state(
+            conn, Member(node=planned.node, task_id=task.id, wave=wave), MaintenanceState.DRAINING, by=task.by
+        ):
             drain = drains.begin(conn, replace(planned, by=task.by), DEADLINE_SECONDS)
             reopens = DrainParams.of(drain.params).was_enabled
             SET_WAVE.run(conn, node=drain.node, wave=wave, drain_id=drain.id, reopens=reopens)
@@ -140,7 +143,7 @@ def drain_again(conn: Connection, member: Member, ended: Task, new_id: str) -> N
         drains.begin(conn, replace(ended, id=new_id, moves=()), DEADLINE_SECONDS)
 
 
-def change_state(conn: Connection, member: Member, to: MaintenanceState, why: str = "", by: str = "") -> bool:
+def change_state(conn: Connection, member: Member, to: MaintenanceState, why: str = "", *, by: Actor) -> bool:
     """False: the node is no longer in the state of `member`."""
     why = why[: tasks.TEXT_MAX]
     if not SET_STATE.run(conn, vars(member), to=to, why=why).rowcount:
@@ -167,17 +170,17 @@ def make_ready(conn: Connection, member: Member) -> list[str]:
     node_id, scheduling = drains.lock_node(conn, member.node)
     active = ACTIVE_GUESTS.scalars(conn, node_id=node_id)
     if not active and scheduling == Scheduling.CORDONED:
-        change_state(conn, member, MaintenanceState.READY)
+        change_state(conn, member, MaintenanceState.READY, by=FLEET)
     return active
 
 
-def release(conn: Connection, member: Member, to: MaintenanceState, why: str = "", by: str = "") -> bool:
+def release(conn: Connection, member: Member, to: MaintenanceState, why: str = "", *, by: Actor) -> bool:
     """Take a node out of its wave, give it its former scheduling, and let its stopped guests start."""
     _, scheduling = drains.lock_node(conn, member.node)
     row = LOCK.first(conn, **vars(member))
     if row is None:
         return False
-    change_state(conn, member, to, why, by)
+    change_state(conn, member, to, why, by=by)
     if row["reopens"] and scheduling == Scheduling.CORDONED:
         samples.write_scheduling(conn, member.node, Scheduling.ENABLED, by)
     maintenance_guests.release(conn, member.node)
@@ -185,7 +188,7 @@ def release(conn: Connection, member: Member, to: MaintenanceState, why: str = "
 
 
 def set_scheduling(
-    conn: Connection, node: str, scheduling: Scheduling, by: str, *, expected: Values | None = None
+    conn: Connection, node: str, scheduling: Scheduling, by: Actor, *, expected: Values | None = None
 ) -> None:
     """An operator's cordon outlasts the maintenance. Raise Conflict for an uncordon of a node that may go down."""
     # Under its lock, the node cannot join a wave or become ready.
@@ -202,7 +205,7 @@ def set_scheduling(
         raise Conflict(f"node {node} is in maintenance; {remedy}")
 
 
-def waive(conn: Connection, member: Member, uuids: Collection[str], by: str) -> None:
+def waive(conn: Connection, member: Member, uuids: Collection[str], by: Actor) -> None:
     """Let a node go on without these guests. A node that was left out gets another turn."""
     patch = MaintenanceParams.patch(waived={member.node: dict.fromkeys(uuids, True)}, plan_at=None)
     tasks.patch_params(conn, member.task_id, patch)

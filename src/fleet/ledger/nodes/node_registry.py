@@ -22,6 +22,7 @@ from fleet.ledger.nodes.last_samples import LastSample
 from fleet.ledger.records import events
 from fleet.ledger.records.requests import idempotency
 from fleet.ledger.records.requests.idempotency import Keyed
+from fleet.model.access.actor import FLEET, Actor
 from fleet.model.base.timestamps import iso
 from fleet.model.capacity.resources import Amounts, Limits
 from fleet.model.capacity.supply import Declarer, Supply
@@ -162,7 +163,7 @@ def named(db: Database, names: Sequence[str]) -> list[NodeView]:
     return sorted(_views(db, NAMED, names=names), key=lambda view: names.index(view.name))
 
 
-def register(db: Database, node: NodeIn, keyed: Keyed | None = None, *, by: str = "") -> tuple[NodeView, bool]:
+def register(db: Database, node: NodeIn, keyed: Keyed | None = None, *, by: Actor) -> tuple[NodeView, bool]:
     """Register a node, or update the given fields of a registered one. Also return whether it is new."""
     assert node.declared.keys() <= set(DECLARED), f"registration cannot declare all of {sorted(node.declared)}"
 
@@ -192,7 +193,7 @@ def update(
     *,
     label_changes: Mapping[str, str | None] | None = None,
     expected: Values | None = None,
-    by: str = "",
+    by: Actor,
 ) -> NodeView | None:
     """Update a registered node. `label_changes` apply to its current labels; the value None removes a label."""
 
@@ -214,7 +215,7 @@ def update(
     return db.unit(work)
 
 
-def reinstate(db: Database, last: LastSample, config: ClusterConfig, *, by: str = "") -> None:
+def reinstate(db: Database, last: LastSample, config: ClusterConfig, *, by: Actor) -> None:
     """List a removed node again as it last reported, but missing and cordoned. Its old token stays void."""
     name = last.sample.node_name
     age_seconds = max(last.sample.age_seconds, Decimal(config.node_metrics_max_age_seconds))  # or it would be active
@@ -266,11 +267,11 @@ def create_failed(db: Database, node_id: int, name: str, error: str, cordon_afte
         row = STATUS.run(conn, id=node_id).one()
         if begins:
             payload = {"error": error, "ranks_last_until": iso(row.ranks_last_until)}
-            events.record(conn, "node", name, "node ranks last after a failed create", payload, "warning")
+            events.record(conn, "node", name, "node ranks last after a failed create", payload, "warning", by=FLEET)
         is_enabled = row.scheduling == Scheduling.ENABLED and row.state != NodeState.DELETED
         if is_enabled and 0 < cordon_after <= row.consecutive_failures:
             payload = {"error": error, "failures": row.consecutive_failures}
-            events.record(conn, "node", name, "node cordoned after failed creates", payload, "error")
+            events.record(conn, "node", name, "node cordoned after failed creates", payload, "error", by=FLEET)
             cordons.cordon_automatically(conn, name)
         return True
 
@@ -289,7 +290,7 @@ def _lock(conn: Connection, name: str) -> tuple[Any, NodeView | None]:
     return (node["id"], get(conn, name)) if node else (None, None)
 
 
-def _declare(conn: Connection, node_id: int, node: NodeIn, before: NodeView | None, by: str) -> NodeView:
+def _declare(conn: Connection, node_id: int, node: NodeIn, before: NodeView | None, by: Actor) -> NodeView:
     """Write the declared fields of a locked node, and record the event."""
     declared = node.declared
     old = DEFAULTS if before is None else _declared(before)

@@ -12,6 +12,7 @@ from fleet.ledger.records import events
 from fleet.ledger.records.access import revocations
 from fleet.ledger.records.requests import idempotency
 from fleet.ledger.records.requests.idempotency import Keyed
+from fleet.model.access.actor import Actor
 
 _FROM = "FROM nodes WHERE name = :name AND state <> 'deleted'"
 READ = FreshSelect(f"SELECT token_digest, id, daemon_release {_FROM}")
@@ -40,7 +41,7 @@ def verify(db: Database, name: str, token_hash: str) -> TokenOwner | None:
 
 
 def store(
-    db: Database, name: str, token_hash: str, keyed: Keyed | None = None, *, by: str, expires_at_us: int | None = None
+    db: Database, name: str, token_hash: str, keyed: Keyed | None = None, *, by: Actor, expires_at_us: int | None = None
 ) -> NodeTokenView | None:
     """Set or replace the token. None: the node does not exist. `expires_at_us` is stored only for retries."""
 
@@ -63,7 +64,7 @@ def end_with_node(conn: Connection, name: str) -> None:
     revocations.add_token(conn, LOCK.scalar(conn, name=name))
 
 
-def revoke(db: Database, name: str, *, by: str) -> bool | None:
+def revoke(db: Database, name: str, *, by: Actor) -> bool | None:
     """Delete the token and return whether there was one. None: the node does not exist."""
 
     def work(conn: Connection) -> str | None:

@@ -9,6 +9,7 @@ from sqlalchemy import Connection
 from fleet.ledger.capacity import charges, holdings
 from fleet.ledger.nodes import supplies
 from fleet.ledger.records import events
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.supply import Declarer, Supply
 from fleet.model.storage.storage_pools import PoolSample, pool_of, resource_name, storage_of
 
@@ -69,6 +70,6 @@ def record_changes(conn: Connection, node: str, old: Mapping[str, PoolSample], n
         cause = new[name].offline if name in new else REMOVED
         if cause and cause != earlier_cause:
             level = "error" if name in new else "info"
-            events.record(conn, "node", node, "storage pool offline", {"pool": name, "reason": cause}, level)
+            events.record(conn, "node", node, "storage pool offline", {"pool": name, "reason": cause}, level, by=FLEET)
         elif earlier_cause and not cause:
-            events.record(conn, "node", node, "storage pool online", {"pool": name})
+            events.record(conn, "node", node, "storage pool online", {"pool": name}, by=FLEET)

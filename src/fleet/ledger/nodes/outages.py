@@ -11,6 +11,7 @@ from fleet.ledger.db.statements import Record, Sql, from_row, to_json
 from fleet.ledger.nodes import cordons, fencing_order, fencings, maintenance_nodes, releases, samples
 from fleet.ledger.records import events
 from fleet.ledger.records.task_state import tasks
+from fleet.model.access.actor import FLEET, RECOVERY
 from fleet.model.fencing.fence_conditions import ClusterFacts, FenceReason, FenceRefusal, Outage
 from fleet.model.fencing.fencing import Fencing
 from fleet.model.tasks.task import MoveState, Task, TaskKind
@@ -23,12 +24,12 @@ EVACUATES_IN_OUTAGE: Final = f"""
 """
 # The repetitions of a fencing that keeps failing must not use up the limit for good. Nor does the limit concern a
 # host that was off already.
-_ATTEMPTS = """
-    FROM fencings f WHERE f.requested_by = '' AND f.action <> 'check' AND f.state <> 'cancelled'
-        AND f.created_at > {now} - 3600 * 1000000 AND COALESCE(f.power_before, '') <> 'off'
+_ATTEMPTS = f"""
+    FROM fencings f WHERE f.requested_by = '{RECOVERY}' AND f.action <> 'check' AND f.state <> 'cancelled'
+        AND f.created_at > {{now}} - 3600 * 1000000 AND COALESCE(f.power_before, '') <> 'off'
         AND (f.state = 'done' OR NOT EXISTS (SELECT 1 FROM fencings earlier
             WHERE earlier.node = f.node AND earlier.outage_at = f.outage_at AND earlier.state = 'failed'
-                AND earlier.requested_by = '' AND earlier.created_at <= {now} - 3600 * 1000000))
+                AND earlier.requested_by = '{RECOVERY}' AND earlier.created_at <= {{now}} - 3600 * 1000000))
 """
 # The host of such an evacuation may be on, and keeps its guests outside Ceph. A replica can wait in it for ever.
 _HAS_ONLY_BLOCKED = """(t.state IN ('done', 'failed') OR (t.state = 'running' AND t.created_at < {now} - 600 * 1000000))
@@ -133,7 +134,7 @@ def record_refusal(conn: Connection, outage: Outage, refusal: FenceRefusal) -> N
     refusals = {"sample_at": outage.sample_at, "reasons": [*outage.reported, refusal.reason]}
     KEEP_REFUSALS.run(conn, node_id=outage.node_id, refusals=to_json(refusals))
     payload = {"reason": str(refusal.reason), "detail": refusal.detail}
-    events.record(conn, "node", outage.name, REFUSED, payload, "warning")
+    events.record(conn, "node", outage.name, REFUSED, payload, "warning", by=FLEET)
 
 
 def set_current_refusal(conn: Connection, outage: Outage, reason: FenceReason | None) -> None:

@@ -11,6 +11,7 @@ from sqlalchemy import Connection
 from fleet.ledger.db.statements import Source, Sql
 from fleet.ledger.nodes import drains, samples
 from fleet.ledger.records import events
+from fleet.model.access.actor import FLEET, RECOVERY, Actor
 from fleet.model.fencing.node_return import NodeReturn, ReturnState, is_second_failure
 from fleet.model.nodes.node import Scheduling
 
@@ -32,9 +33,9 @@ UNDER_WAY = Sql(f"""
 WITH_STATE = Sql(f"SELECT name FROM nodes WHERE return_state IN ({_STATES}) AND state <> 'deleted' ORDER BY name")
 FAILED_TWICE = Sql("SELECT name FROM nodes WHERE has_failed_twice AND auto_cordoned AND state <> 'deleted'")
 # An operator's fencing counts until an operator has uncordoned the node, and the host has read as on again.
-FACTS = Sql("""
+FACTS = Sql(f"""
     SELECT n.id AS node_id, n.auto_cordoned, n.failed_at, n.has_failed_twice,
-        EXISTS (SELECT 1 FROM fencings f WHERE f.node = n.name AND f.action = 'off' AND f.requested_by <> ''
+        EXISTS (SELECT 1 FROM fencings f WHERE f.node = n.name AND f.action = 'off' AND f.requested_by <> '{RECOVERY}'
             AND (f.finished_at IS NULL OR f.finished_at > :outage_at)
             AND NOT (EXISTS (SELECT 1 FROM events e WHERE e.object_type = 'node' AND e.object_id = :name
                     AND e.message = 'node scheduling changed' AND e.actor IS NOT NULL AND e.at > f.finished_at
@@ -91,11 +92,11 @@ def change(conn: Connection, seen: NodeReturn, state: ReturnState, reason: str =
 def reopen(conn: Connection, seen: NodeReturn) -> None:
     """Uncordon the node. Unlike an operator's uncordon, this keeps the record of its failure."""
     if _is_unchanged(conn, seen):
-        samples.write_scheduling(conn, seen.name, Scheduling.ENABLED)
-        events.record(conn, "node", seen.name, CHANGED, {"state": OPENED, "reason": ""})
+        samples.write_scheduling(conn, seen.name, Scheduling.ENABLED, by=FLEET)
+        events.record(conn, "node", seen.name, CHANGED, {"state": OPENED, "reason": ""}, by=FLEET)
 
 
-def end(conn: Connection, name: str, reason: str, by: str = "") -> None:
+def end(conn: Connection, name: str, reason: str, by: Actor) -> None:
     """Leave the node as it is. The lock orders this with `begin`, also if no return is under way."""
     if LOCK_STATE.scalar(conn, name=name):
         SET_STATE.run(conn, name=name, state=None, is_healthy=False)
@@ -119,4 +120,6 @@ def _is_unchanged(conn: Connection, seen: NodeReturn) -> bool:
 def _set_state(conn: Connection, name: str, state: ReturnState, reason: str = "") -> None:
     is_healthy = state in {ReturnState.PROBATION, ReturnState.LAST_RESORT}
     SET_STATE.run(conn, name=name, state=str(state), is_healthy=is_healthy)
-    events.record(conn, "node", name, CHANGED, {"state": str(state), "reason": reason}, "warning" if reason else "info")
+    events.record(
+        conn, "node", name, CHANGED, {"state": str(state), "reason": reason}, "warning" if reason else "info", by=FLEET
+    )

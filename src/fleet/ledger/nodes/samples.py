@@ -35,6 +35,7 @@ from fleet.ledger.nodes import (
 )
 from fleet.ledger.records import events
 from fleet.model import custom_resources
+from fleet.model.access.actor import FLEET, Actor
 from fleet.model.capacity import capacity
 from fleet.model.capacity.resources import DIMENSIONS
 from fleet.model.capacity.supply import Declarer, Supply
@@ -199,7 +200,11 @@ def _store(
     if node["has_fencing_ahead"]:
         fencing_order.record_sign_of_life(conn, node["name"])
     report = gpu_refresh.GpuListing(
-        cards=sample.gpus, slices=sample.mig_instances, unseen_addresses=sample.unseen_gpus, strict=sample.strict_gpus
+        cards=sample.gpus,
+        slices=sample.mig_instances,
+        unseen_addresses=sample.unseen_gpus,
+        strict=sample.strict_gpus,
+        by=FLEET,
     )
     if problems := gpu_refresh.refresh(conn, node, report):
         reasons = "; ".join(filter(None, [sample.failed.get("gpus"), *problems]))
@@ -225,7 +230,7 @@ def _store(
     if is_closed and state is NodeState.ACTIVE and returning.awaits_comparison(conn, node["id"]):
         state = NodeState(node["state"])
         if row is None:
-            events.record(conn, "node", node["name"], AWAITS_COMPARISON, {}, "warning")
+            events.record(conn, "node", node["name"], AWAITS_COMPARISON, {}, "warning", by=FLEET)
     metrics = sample.metrics
     storage = metrics.get("storage")
     hypervisor = metrics.get("is_hypervisor")
@@ -290,7 +295,7 @@ def _limits(
 def _record_state(target: Connection | Batch, node: Record, state: NodeState, level: str, detail: Record) -> None:
     assert state in LEGAL_STATES[NodeState(node["state"])], f"a node never moves from {node['state']} to {state}"
     payload = {"from": node["state"], "to": str(state), **detail}
-    events.record(target, "node", node["name"], "node state changed", payload, level)
+    events.record(target, "node", node["name"], "node state changed", payload, level, by=FLEET)
 
 
 def _declare_counts(conn: Connection, node: Record, counts: Mapping[str, int]) -> str | None:
@@ -311,7 +316,7 @@ def _declare_counts(conn: Connection, node: Record, counts: Mapping[str, int]) -
         return f"a node has at most {most} resources; with those that the API has set, there would be {len(names)}"
     supplies.declare(conn, node["id"], [Supply(name, total) for name, total in counts.items()], Declarer.NODE)
     payload = {"old": {"custom_resources": old}, "new": {"custom_resources": counts}}
-    events.record(conn, "node", node["name"], "node updated", payload)
+    events.record(conn, "node", node["name"], "node updated", payload, by=FLEET)
     return None
 
 
@@ -329,7 +334,7 @@ def _declare_pools(conn: Connection, node: Record, sample: SampleIn, config: Clu
 
 def _record_new_problems(conn: Connection, node: Record, sample: SampleIn, old_metrics: Record) -> None:
     """Record the problems that the previous sample did not have."""
-    warn = partial(events.record, conn, "node", node["name"], level="warning")
+    warn = partial(events.record, conn, "node", node["name"], level="warning", by=FLEET)
     old_failed = json.loads(node["failed"] or "{}")
     if sample.failed.get("gpus") not in {None, old_failed.get("gpus")}:
         warn("gpus not taken in", {"reason": sample.failed["gpus"]})
@@ -342,14 +347,14 @@ def _record_new_problems(conn: Connection, node: Record, sample: SampleIn, old_m
             warn("hardware not offered", {"reason": reason})
     problem = storage_problem(sample.metrics)
     if problem and problem != storage_problem(old_metrics):
-        events.record(conn, "node", node["name"], "node storage offline", {"reason": problem}, "error")
+        events.record(conn, "node", node["name"], "node storage offline", {"reason": problem}, "error", by=FLEET)
     elif not problem and storage_problem(old_metrics):
-        events.record(conn, "node", node["name"], "node storage online", {}, "info")
+        events.record(conn, "node", node["name"], "node storage online", {}, "info", by=FLEET)
     problem = network_problem(sample.metrics)
     if problem and problem != network_problem(old_metrics):
-        events.record(conn, "node", node["name"], "node network broken", {"reason": problem}, "error")
+        events.record(conn, "node", node["name"], "node network broken", {"reason": problem}, "error", by=FLEET)
     elif not problem and network_problem(old_metrics):
-        events.record(conn, "node", node["name"], "node network repaired", {}, "info")
+        events.record(conn, "node", node["name"], "node network repaired", {}, "info", by=FLEET)
     flags = [name for name, value in sample.metrics.items() if name.endswith("_clamped") and value]
     if clamped := [flag.removesuffix("_clamped") for flag in flags if not old_metrics.get(flag)]:
         warn(RESERVATION_CLAMPED, {name: sample.metrics.get(name) for name in clamped})
@@ -419,7 +424,7 @@ def set_gpus(db: Database, name: str, report: gpu_refresh.GpuListing) -> None:
     db.unit(lambda conn: gpu_refresh.refresh(conn, _locked(conn, _existing(conn, name))[0], report))
 
 
-def set_scheduling(db: Database, name: str, scheduling: str, *, by: str = "") -> None:
+def set_scheduling(db: Database, name: str, scheduling: str, *, by: Actor) -> None:
     db.unit(lambda conn: write_scheduling(conn, name, scheduling, by))
 
 
@@ -427,7 +432,7 @@ def write_scheduling(
     conn: Connection,
     name: str,
     scheduling: str,
-    by: str = "",
+    by: Actor,
     *,
     is_in_wave: bool = False,
     expected: Values | None = None,
@@ -462,7 +467,7 @@ def mark_missing(db: Database, max_age_seconds: int, *, is_fast: bool = False) -
         if NodeState.MISSING not in LEGAL_STATES[NodeState(row["state"])]:
             return None
         ages = {"sample_age_seconds": round(row["age_us"] / 1_000_000), "max_age_seconds": limit_seconds}
-        events.record(conn, "node", row["name"], "stale metrics from database for node", ages, "warning")
+        events.record(conn, "node", row["name"], "stale metrics from database for node", ages, "warning", by=FLEET)
         write_missing(conn, node_id, row, {})
         return str(row["name"])
 
@@ -502,7 +507,7 @@ def open_compared(db: Database) -> None:
             db.unit(partial(activate, ready=ready))
 
 
-def remove_node(db: Database, name: str, *, by: str = "") -> None:
+def remove_node(db: Database, name: str, *, by: Actor) -> None:
     """Remove a node with its capacity. Raises `Conflict` if it still has charges."""
 
     def is_removed(conn: Connection, removed: Record) -> bool:
@@ -512,7 +517,7 @@ def remove_node(db: Database, name: str, *, by: str = "") -> None:
     db.unit_once(lambda conn: _remove(conn, name, by), is_removed)
 
 
-def _remove(conn: Connection, name: str, by: str) -> Record:
+def _remove(conn: Connection, name: str, by: Actor) -> Record:
     node, row = _locked(conn, _existing(conn, name))
     if held := HELD.all(conn, node_id=node["id"], limit=HELD_NAMED_MAX + 1):
         names = [

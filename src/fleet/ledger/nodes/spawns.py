@@ -10,6 +10,7 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, to_json
 from fleet.ledger.records import events
+from fleet.model.access.actor import FLEET, Actor
 from fleet.model.base.arch import effective_arch
 from fleet.model.nodes.node import NodeState
 from fleet.placement.node_pools import SLEEPY, SpawnPool
@@ -100,7 +101,7 @@ def request(db: Database, spawn_id: str, pool: SpawnPool, placement: Mapping[str
         DELETE_OVER.run(conn, values, replaces=replaces)
         if INSERT.run(conn, values, request=to_json(placement), seconds=PENDING_SECONDS).rowcount:
             cause = {name: placement.get(name, 0) for name in ("namespace", "cpus", "memory_mb", "disk_gb")}
-            events.record(conn, "cluster", "spawns", "node spawn requested", values | cause)
+            events.record(conn, "cluster", "spawns", "node spawn requested", values | cause, by=FLEET)
 
     db.unit(work)
 
@@ -114,13 +115,13 @@ def change(db: Database, spawn: Spawn, state: SpawnState, seconds: int = 0, *, n
         if not CHANGE.run(conn, values, state=spawn.state, to_state=state, seconds=seconds).rowcount:
             return False
         level = "error" if state is SpawnState.FAILED else "info"
-        events.record(conn, "cluster", "spawns", f"node spawn {state}", values, level)
+        events.record(conn, "cluster", "spawns", f"node spawn {state}", values, level, by=FLEET)
         return True
 
     return db.unit(work)
 
 
-def clear_failed(db: Database, *, by: str) -> None:
+def clear_failed(db: Database, *, by: Actor) -> None:
     def work(conn: Connection) -> None:
         if count := DELETE_FAILED.run(conn).rowcount:
             events.record(conn, "cluster", "spawns", "failed node spawns cleared", {"spawns": count}, by=by)

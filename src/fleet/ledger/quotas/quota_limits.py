@@ -24,6 +24,7 @@ from fleet.ledger.db.statements import Sql, to_json
 from fleet.ledger.quotas import quota_counters
 from fleet.ledger.records import events
 from fleet.ledger.records.access import namespaces
+from fleet.model.access.actor import Actor
 from fleet.model.capacity.quota import Quota
 from fleet.model.errors import Conflict, NoSuch
 
@@ -41,7 +42,7 @@ AWAIT_NODES = Sql("SELECT COUNT(*) FROM scheduler_node_capacity {by_primary_key}
 Limits = Mapping[str, int]
 
 
-def put(db: Database, namespace: str, limits_from: Callable[[Limits], Limits], *, by: str = "") -> Quota:
+def put(db: Database, namespace: str, limits_from: Callable[[Limits], Limits], *, by: Actor) -> Quota:
     """Create or change a quota. `limits_from` gets the present limits under the lock, and may be called again."""
 
     def write(conn: Connection) -> Quota | None:
@@ -72,9 +73,7 @@ def put(db: Database, namespace: str, limits_from: Callable[[Limits], Limits], *
     return quota
 
 
-def remove(
-    db: Database, namespace: str, *, check: Callable[[Limits], None] | None = None, by: str = ""
-) -> Quota | None:
+def remove(db: Database, namespace: str, *, check: Callable[[Limits], None] | None = None, by: Actor) -> Quota | None:
     """Return the quota as it was, or None if there is none. `check` gets its limits under the lock, and may refuse."""
     removed: Quota | None = None  # outlasts an attempt whose COMMIT got no reply
 

@@ -1,7 +1,7 @@
 """Audit events. Each object has a timeline, and each event is also logged once its transaction has committed."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -10,14 +10,15 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database, after_commit
 from fleet.ledger.db.statements import NOW, Batch, Insert, Sql, to_json
+from fleet.model.access.actor import ACTOR_CHARACTERS_MAX, Actor, is_routine
 from fleet.model.power import power_events
 from fleet.telemetry import get_logger
 
 LIST_MAX = 1000
 SCANNED_MAX = 10_000  # rows that a search examines for one page
 ACTORS_MAX = 50  # a search for more actors than this does not use their index
-BY_CHARACTERS = 255
 OBJECT_TYPES = ("instance", "node", "namespace", "claim", "cluster")
+SIGN_INS = "sign-ins"  # a timeline of the cluster
 ORDER_SLACK_US = 60_000_000  # the orders of ids and of times differ by less: clocks get set, statements overtake
 _LOG_FIELDS = {"event", "level", "logger", "timestamp", "exc_info", "stack_info", "stack", "exception"}
 _RESERVED = {*_LOG_FIELDS, "object_type", "object_id"}
@@ -49,7 +50,8 @@ MATCHING = {newest: Sql(f"{_MATCHING} {order} LIMIT :limit") for newest, order i
 SCAN_END = {newest: Sql(f"SELECT id {_SCOPE} {order} LIMIT 1 OFFSET :scanned") for newest, order in _ORDER.items()}
 
 
-class Event(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Event:
     """An event to record. The fields are the arguments of `record`."""
 
     object_type: str  # one of `OBJECT_TYPES`
@@ -57,7 +59,10 @@ class Event(NamedTuple):
     message: str
     payload: Mapping[str, Any]
     level: str = "info"
-    by: str = ""  # the actor, if a user caused the event
+    by: Actor = field(kw_only=True)
+
+    def write(self, target: Connection | Batch) -> None:
+        record(target, self.object_type, self.object_id, self.message, self.payload, self.level, by=self.by)
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,12 +145,13 @@ def record(
     payload: Mapping[str, Any],
     level: str = "info",
     *,
-    by: str = "",
+    by: Actor,
 ) -> None:
     """Write an event in the caller's transaction, and log it after the commit."""
-    payload = {**payload, "by": by} if by else dict(payload)
+    actor = None if is_routine(by) else by[:ACTOR_CHARACTERS_MAX]
+    payload = {**payload, "by": by} if actor else dict(payload)
     row = {"object_type": object_type, "object_id": object_id, "level": level, "message": message}
-    INSERT.into(target, row, payload=to_json(payload), actor=by[:BY_CHARACTERS] or None)
+    INSERT.into(target, row, payload=to_json(payload), actor=actor)
     conn = target.connection if isinstance(target, Batch) else target
     after_commit(conn, partial(log_only, payload=payload, **row))
 
@@ -206,8 +212,8 @@ def search(
 
 def _part_scopes(wanted: EventFilter) -> list[dict[str, Any]]:
     return [
-        {"scope_type": kind, "scope_id": object_id, "actor": None, "part_path": f"$.{field}", "part_name": name}
-        for kind, object_id, field, name in wanted.named_parts
+        {"scope_type": kind, "scope_id": object_id, "actor": None, "part_path": f"$.{key}", "part_name": name}
+        for kind, object_id, key, name in wanted.named_parts
         if wanted.object_type in {"", kind}
     ]
 
@@ -217,7 +223,7 @@ def _plan_search(conn: Connection, wanted: EventFilter, window: Window) -> tuple
     conditions: dict[str, Any] = {
         name: getattr(wanted, name) or None for name in ("object_type", "object_id", "level", "message")
     }
-    conditions["by"] = [wanted.by[:BY_CHARACTERS], *wanted.named_actors] if wanted.by else None
+    conditions["by"] = [wanted.by[:ACTOR_CHARACTERS_MAX], *wanted.named_actors] if wanted.by else None
     conditions.update(since=window.since_us, until=window.until_us, message_prefix=None, by_prefix=None)
     if wanted.message.endswith("*"):
         conditions.update(message=None, message_prefix=wanted.message[:-1] or None)

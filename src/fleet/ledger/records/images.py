@@ -10,6 +10,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Source, Sql, WideSelect, from_row
 from fleet.ledger.records import cdroms, events
 from fleet.ledger.records.requests import idempotency
+from fleet.model.access.actor import Actor
 from fleet.model.errors import Conflict
 from fleet.model.expected_values import Values, require_as_expected
 from fleet.model.image import IMPORTED_PREFIX, Image, ImageFile, ImageFormat
@@ -106,7 +107,7 @@ def listing(db: Database, limit: int, after: str = "") -> list[Image]:
     return [from_kept(row) for row in LIST.all(db, limit=limit, after=after)]
 
 
-def add(db: Database, image: Image, keyed: idempotency.Keyed | None = None, *, by: str = "") -> Image:
+def add(db: Database, image: Image, keyed: idempotency.Keyed | None = None, *, by: Actor) -> Image:
     """Register an image and return it with its creation time. Raises `Conflict` if the name is taken."""
 
     def work(conn: Connection) -> Image:
@@ -152,7 +153,7 @@ def require_free(db: Database, name: str) -> None:
         raise Conflict(message, state="exists")
 
 
-def remove(db: Database, name: str, *, expected: Values | None = None, by: str = "") -> Image | None:
+def remove(db: Database, name: str, *, expected: Values | None = None, by: Actor) -> Image | None:
     """Raises `Conflict` for an ISO that is in use."""
 
     def work(conn: Connection) -> Image | None:
@@ -226,7 +227,7 @@ def _columns(image: Image) -> Record:
     return {**asdict(image), **asdict(image.file), **initrd}
 
 
-def _record(conn: Connection, message: str, image: Image, by: str) -> None:
+def _record(conn: Connection, message: str, image: Image, by: Actor) -> None:
     payload = {"image": image.name, "id": image.id, "sha256": image.file.sha256}
     if image.initrd is not None:
         payload["initrd_sha256"] = image.initrd.sha256

@@ -17,6 +17,7 @@ from fleet.ledger.records.instance_queries import instance_search, watches
 from fleet.ledger.records.instance_queries.instance_search import InstanceFilters, Position
 from fleet.ledger.records.snapshots import descents, snapshot_schedules
 from fleet.ledger.records.snapshots.descents import StoredDescent
+from fleet.model.access.actor import ACTOR_CHARACTERS_MAX, Actor
 from fleet.model.capacity.resources import Amounts
 from fleet.model.data_disks import as_stored
 from fleet.model.disks import DEFAULT_POOL, Disk, disks_from_json, with_root
@@ -47,7 +48,7 @@ _COLUMNS = """
     i.lost_from, i.uuid, i.namespace, i.name, i.cpus, i.memory_mb, i.disk_gb, i.image, i.node_id, n.name AS node,
     i.state, i.sleeping, i.wait_deadline_at, i.wait_reason, i.pause_reason, i.panicked, n.state AS node_state,
     i.placement_attempts, i.decision_id, i.error, i.created_at, i.updated_at, i.image_id, i.origin,
-    i.revision, i.protected, i.user_data_sha256 AS lost_user_data_sha256
+    i.revision, i.protected, i.created_by, i.user_data_sha256 AS lost_user_data_sha256
 """
 _DOCUMENTS = ("i.request", "i.guest", "i.next_size", "i.unconfirmed_disks", "i.disk_ids", "i.disk_move", "i.rescue")
 _FROM = "FROM instances i LEFT JOIN nodes n ON n.id = i.node_id"
@@ -75,10 +76,11 @@ GUESTS = Sql(f"""
 INSERT = Insert("""
     INSERT INTO instances (uuid, namespace, name, cpus, memory_mb, disk_gb, image, request, state, node_id,
                            decision_id, image_id, origin, protected, user_data_sha256, guest,
-                           shakenfist_request, descent, disk_ids, identity_uuid, revision, created_at, updated_at)
+                           shakenfist_request, descent, disk_ids, identity_uuid, revision, created_by,
+                           created_at, updated_at)
     VALUES (:uuid, :namespace, :name, :cpus, :memory_mb, :disk_gb, :image, :request, :state, :node_id,
             :decision_id, :image_id, :origin, :protected, :lost_user_data_sha256, :guest, :shakenfist_request,
-            :descent, :disk_ids, :identity_uuid, :revision, {now}, {now})
+            :descent, :disk_ids, :identity_uuid, :revision, :created_by, {now}, {now})
 """)
 INSERT_TAG = Insert("INSERT INTO instance_tags (instance_uuid, tag, value) VALUES (:uuid, :tag, :value)")
 RESTORE_USER_DATA = Sql("""
@@ -138,6 +140,7 @@ class InstanceView:
     disk_gb: int
     image: str
     request: StoredRequest  # the body of the create, with its updates
+    created_by: Actor
     state: InstanceState
     node_id: int | None
     node: str | None
@@ -308,6 +311,7 @@ class NewInstance:
     uuid: str
     namespace: str
     request: InstanceRequest
+    by: Actor
     image_id: str | None = None  # None: the image is not registered
     state: InstanceState = InstanceState.CREATING  # an external instance starts as running
     origin: Origin = Origin.CREATED
@@ -441,6 +445,7 @@ def insert(target: Connection | Batch, new: NewInstance, node_id: int | None, de
     values["descent"] = descents.to_column(new.descent)
     values["disk_ids"] = to_json(new.disk_ids) if new.disk_ids else None
     values["identity_uuid"] = request.identity.uuid if request.identity else None
+    values["created_by"] = new.by[:ACTOR_CHARACTERS_MAX]
     body = request.stored()
     state = InstanceState.RUNNING if request.external else new.state
     INSERT.into(target, values, request=to_json(body), state=state, node_id=node_id, decision_id=decision_id)

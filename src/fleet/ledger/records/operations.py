@@ -5,7 +5,7 @@ lease cannot write. All times come from the database's clock.
 """
 
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Self
 
 from sqlalchemy import Connection
@@ -24,6 +24,7 @@ from fleet.ledger.db.statements import (
     to_json,
 )
 from fleet.ledger.records.queue.queue_order import END_OF_QUEUE
+from fleet.model.access.actor import ACTOR_CHARACTERS_MAX, Actor
 from fleet.model.lifecycle import OperationKind, OperationState
 from fleet.model.operations.operation import REPLACING_STEP, RESTORE_IN_DOUBT, LeasedOperation, OperationView
 from fleet.model.operations.operation_params import ForkParams, PowerParams
@@ -36,7 +37,8 @@ ATTEMPTS_MAX = 5
 LATE_CREATE_SECONDS = 30  # too short to create a guest, move it, and restore the database
 WAITING_PER_NAMESPACE_MAX = 8  # so that one tenant cannot fill the queue that closes a node
 
-_COLUMNS = "o.uuid, kind, instance_uuid, namespace, node_id, n.name AS node, step, attempts, attempts_max, deadline_at"
+_COLUMNS = """o.uuid, kind, instance_uuid, namespace, node_id, n.name AS node, step, attempts, attempts_max,
+    deadline_at, requested_by"""
 _DOCUMENTS = ("o.params",)
 _VIEW = f"""{_COLUMNS}, o.state, lease_owner, lease_number, lease_expires_at, next_attempt_at, error, progress,
     created_at, o.updated_at, finished_at, cancel_requested_at, waits_for"""
@@ -125,9 +127,9 @@ LOCK = Sql("SELECT state FROM operations WHERE uuid = :uuid {for_update}")
 CHARGED = Sql("SELECT node_id FROM charges WHERE instance_uuid = :instance_uuid AND role = 'primary'")
 
 _INTO = """INSERT INTO operations (uuid, kind, state, instance_uuid, namespace, node_id, step, attempts_max,
-    params, next_attempt_at, updated_at, created_at, deadline_at)"""
+    requested_by, params, next_attempt_at, updated_at, created_at, deadline_at)"""
 _VALUES = """:uuid, :kind, 'pending', :instance_uuid, :namespace, :node_id, :step, :attempts_max,
-    :params, {now} + :delay_us, {now}"""
+    :by, :params, {now} + :delay_us, {now}"""
 # The first of a queue need not look for its end, so a batch of creates is one statement.
 INSERT_FIRST = Insert(f"{_INTO} VALUES ({_VALUES}, {{now}}, {{now}} + :deadline_us)")
 _APPEND = f"{_INTO} SELECT {_VALUES}, place.at, place.at + :deadline_us FROM ({END_OF_QUEUE}) place"
@@ -207,6 +209,7 @@ class NewOperation:
     params: Mapping[str, Any] | None = None  # from its type in `model/operations/operation_params.py`
     deadline_seconds: float | None = None  # if given, the handler must check `HeldOperation.interruption`
     is_first: bool = False  # its queue was empty, and a later request makes the plan outdated
+    by: Actor = field(kw_only=True)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -316,6 +319,7 @@ def insert(target: Connection | Batch, new: NewOperation) -> None:
     params = None if new.params is None else to_json(new.params)
     deadline_us = None if new.deadline_seconds is None else round(new.deadline_seconds * 1e6)
     values = {**vars(new), "params": params, "deadline_us": deadline_us, "source": source}
+    values["by"] = new.by[:ACTOR_CHARACTERS_MAX]
     statement.into(target, values, delay_us=round(new.delay_seconds * 1e6), known=" ".join(new.known or ()))
 
 

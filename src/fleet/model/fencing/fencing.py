@@ -20,6 +20,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
+from fleet.model.access.actor import RECOVERY, Actor
+
 PICK_UP_SECONDS: Final = 120  # an older request must not surprise the operator by cutting the power
 
 
@@ -50,7 +52,7 @@ class Fencing:
     node: str
     action: FenceAction
     state: FencingState
-    by: str = ""  # empty for an automatic one
+    by: Actor
     reason: str = ""  # never has text from the agent
     power: Power | None = None  # what the agent read last
     power_before: Power | None = None  # what an automatic one read before it switched, if it read
@@ -61,7 +63,7 @@ class Fencing:
 
     @property
     def automatic(self) -> bool:
-        return not self.by
+        return self.by == RECOVERY
 
     @property
     def node_was_missing(self) -> bool:

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
+from fleet.model.access.actor import Actor
 from fleet.model.lifecycle import OperationKind, OperationState
 from fleet.model.operations.operation_params import (
     CleanParams,
@@ -56,6 +57,7 @@ class StoredOperation:
     attempts: int  # includes a running one
     attempts_max: int
     deadline_at: int | None
+    requested_by: Actor
     params: Mapping[str, Any] = field(hash=False)
     cancel_requested_at: int | None = None
 

@@ -5,13 +5,13 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Any, Final, Self
 
+from fleet.model.access.actor import Actor, is_routine
 from fleet.model.tasks.task_params import DrainDetails, EvacuationDetails, RebalanceDetails
 
 DEADLINE_SECONDS: Final = 2 * 3600
 DEADLINE_SECONDS_MAX: Final = 30 * 86_400
 PARALLEL: Final = 2  # concurrent migrations from one node, unless a drain asks for another number
 PARALLEL_MAX: Final = 64
-TIMER: Final = "timer"  # who starts an automatic run
 PICK_UP_SECONDS: Final = 60  # for the destination's worker to take a move
 
 
@@ -87,7 +87,7 @@ class Task:
     expected_seconds: int | None = None
     details: Mapping[str, Any] = field(default_factory=dict)  # the API shows them; see `task_params.py`
     params: Mapping[str, Any] = field(default_factory=dict)  # the API hides them
-    by: str = ""
+    by: Actor
     reason: str = ""
     state: TaskState = TaskState.PLANNED
     # The ledger sets the remaining fields.
@@ -120,7 +120,7 @@ class Task:
     @property
     def is_recovery(self) -> bool:
         """Whether an automatic fencing has started it. Its outage gets no other evacuation, so it never gives up."""
-        return self.kind is TaskKind.EVACUATE and not self.by and not self.is_of_broken_host
+        return self.kind is TaskKind.EVACUATE and is_routine(self.by) and not self.is_of_broken_host
 
     @property
     def is_relief(self) -> bool:

@@ -9,6 +9,7 @@ from pathlib import Path
 from fleet import limited_file
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import namespace_keys, namespaces
+from fleet.model.access.actor import Actor
 from fleet.model.errors import FleetError
 from fleet.names import SYSTEM
 from fleet.services.access.authentication import BARE_SECRET_RULE, FILE_KEY_PREFIX, hashed, is_bare_secret, matches
@@ -45,4 +46,4 @@ def ensure_admin_key(database: Database, path: Path, host: str) -> None:
     if any(matches(key_hash, key) for key_hash in namespace_keys.tombstones(database)):
         _log.warning("api.admin_key_revoked", path=str(path), remedy="remove the file and restart to get a new key")
     else:
-        namespace_keys.replace_key(database, SYSTEM, name, hashed(key), by=f"sf-api@{host}")
+        namespace_keys.replace_key(database, SYSTEM, name, hashed(key), by=Actor(f"sf-api@{host}"))

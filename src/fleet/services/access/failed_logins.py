@@ -17,6 +17,7 @@ from limits.storage import MemoryStorage, RedisStorage, Storage
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import events
 from fleet.ledger.records.access import namespaces
+from fleet.model.access.actor import Actor
 from fleet.model.errors import FleetError, RateLimited
 from fleet.model.request import is_name
 from fleet.telemetry import get_logger
@@ -143,6 +144,6 @@ def record_limit(db: Database, counter: FailureCounter) -> None:
     payload = {"budget": budget, "namespace": namespace, **figures}
     try:
         target = ("namespace", namespace) if namespaces.get(db, namespace) else ("cluster", TIMELINE)
-        db.unit(lambda conn: events.record(conn, *target, MESSAGE, payload, "warning", by=f"address:{address}"))
+        db.unit(lambda conn: events.record(conn, *target, MESSAGE, payload, "warning", by=Actor(f"address:{address}")))
     except FleetError as error:
         _log.warning("auth.burst_not_recorded", reason=error.detail)

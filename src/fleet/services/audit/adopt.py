@@ -17,6 +17,7 @@ from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instance_queries import instance_names
 from fleet.ledger.records.instances import InstanceView, NewInstance
+from fleet.model.access.actor import Actor
 from fleet.model.base.arch import effective_arch
 from fleet.model.capacity.admission import Admitted
 from fleet.model.data_disks import as_stored
@@ -43,7 +44,7 @@ SHA256_CHARACTERS: Final = 64
 
 
 def adopt(
-    ctx: NodeAccess, node_name: str, wanted: str, *, name: str | None = None, namespace: str | None = None, by: str = ""
+    ctx: NodeAccess, node_name: str, wanted: str, *, name: str | None = None, namespace: str | None = None, by: Actor
 ) -> InstanceView:
     """Take over the domain with this name or uuid, without interrupting the guest."""
     node = nodes.get(ctx.database, node_name)
@@ -123,7 +124,7 @@ def record_instance(
     node: NodeView,
     domain: Domain,
     namespace: str,
-    by: str,
+    by: Actor,
     *,
     was_foreign: bool = False,
     needs_free_name: bool = False,
@@ -166,6 +167,7 @@ def record_instance(
             disk_ids=disk_identity.of_listed(domain.disk_ids or {}, domain.data_disks),
             cdrom_ids=cdroms.ids_named(db, request.cdroms),
             needs_free_name=needs_free_name,
+            by=by,
         ),
         events=(Event("instance", domain.uuid, "instance adopted", {"node": node.name, "origin": str(origin)}, by=by),),
     )

@@ -25,6 +25,7 @@ from fleet.ledger.records.queue import migration
 from fleet.ledger.records.requests import waiting
 from fleet.ledger.records.snapshots import descents, disk_snapshots
 from fleet.ledger.records.task_state import tasks
+from fleet.model.access.actor import Actor
 from fleet.model.errors import Conflict, DatabaseUnavailable
 from fleet.model.lifecycle import InstanceState, OperationKind, Origin
 from fleet.model.storage.disk_move import MovePhase
@@ -43,7 +44,7 @@ def require_no_reconciler(db: Database) -> None:
         require_stopped(db)
 
 
-def discard_open_work(db: Database, by: str) -> list[dict[str, Any]]:
+def discard_open_work(db: Database, by: Actor) -> list[dict[str, Any]]:
     """Return a row for each task, operation and state that was ended. This is safe to repeat."""
     survey.begin(db)  # first, so that no change below overtakes a domain's record
     rows = [_end_task(db, task, by) for task in tasks.listing(db, LISTED_MAX, state=TaskState.RUNNING)]
@@ -58,11 +59,14 @@ def discard_open_work(db: Database, by: str) -> list[dict[str, Any]]:
     blocks.forget(db)
     kept_devices.forget_namespaces(db)
     unknown_guests.after_backup(db)
-    apply(db, [Plan(events=(Event("cluster", "cluster", "database restored", {"ended": len(rows)}, "warning", by),))])
+    apply(
+        db,
+        [Plan(events=(Event("cluster", "cluster", "database restored", {"ended": len(rows)}, "warning", by=by),))],
+    )
     return rows
 
 
-def _end_task(db: Database, task: Task, by: str) -> dict[str, Any]:
+def _end_task(db: Database, task: Task, by: Actor) -> dict[str, Any]:
     finish = drains.finish if task.kind is TaskKind.DRAIN else tasks.finish
     db.unit(
         lambda conn: finish(conn, task, TaskState.FAILED, FROM_BACKUP, by)

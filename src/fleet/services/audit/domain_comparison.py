@@ -13,6 +13,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import surveys
 from fleet.ledger.records import instances
 from fleet.ledger.records.events import Event
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import ComparedNode, Domain, DomainState
 from fleet.model.domains.newer_record import is_later
 from fleet.model.errors import FleetError, NodeNotFound
@@ -80,7 +81,7 @@ def confirm_differences(scope: NodeScope, node_id: int, domains: list[Domain], s
         try:
             is_corrected = is_own and _correct(scope, found)
             if is_own and found.domain and found.kind is not DifferenceKind.DATA_DISKS and found.disk_problems:
-                follow_disks(scope, node, found.domain)
+                follow_disks(scope, node, found.domain, by=FLEET)
             if is_corrected:
                 continue
         except (FleetError, ValueError) as error:
@@ -90,7 +91,7 @@ def confirm_differences(scope: NodeScope, node_id: int, domains: list[Domain], s
             surveys.doubt(scope.db, found.uuid, [node.node_id])
         if node.reported.get(found.uuid) != found.kind:
             payload = {"node": node.name, "difference": found.kind, "name": found.name[:NAME_CHARACTERS_MAX]}
-            on_instance, on_node = events_of(node, found.uuid, DIFFERS, payload)
+            on_instance, on_node = events_of(node, found.uuid, DIFFERS, payload, by=FLEET)
             events += [on_instance, on_node] if is_own else [on_node]
     if remaining != node.reported:
         observed_domains.report(scope.db, node.node_id, remaining, events)
@@ -99,9 +100,9 @@ def confirm_differences(scope: NodeScope, node_id: int, domains: list[Domain], s
 def _correct(scope: NodeScope, found: DomainDifference) -> bool:
     """Correct the ledger if the right value is certain, and return whether that happened."""
     if found.kind is DifferenceKind.DISK_SIZE:
-        return record_disk_size(scope, found)
+        return record_disk_size(scope, found, by=FLEET)
     if found.kind is DifferenceKind.DATA_DISKS:
-        return record_data_disks(scope, found)
+        return record_data_disks(scope, found, by=FLEET)
     ctx = scope.ctx
     node = found.node
     entry = found.entry
@@ -111,14 +112,14 @@ def _correct(scope: NodeScope, found: DomainDifference) -> bool:
     if domain is None:
         # A guest that was moved by hand keeps its charge for one interval, in which its new node finds it.
         is_due = entry.is_draft or node.reported.get(found.uuid) == found.kind
-        return is_due and not entry.predates_worker and record_absent(ctx, node, entry)
+        return is_due and not entry.predates_worker and record_absent(ctx, node, entry, by=FLEET)
     if found.kind is DifferenceKind.HARDWARE:
-        return found_hardware.is_in_use(domain) and record_hardware(scope, found)
+        return found_hardware.is_in_use(domain) and record_hardware(scope, found, by=FLEET)
     if entry.charged_node not in {None, node.node_id} and not has_left(ctx, entry, domain):
         return False
-    is_recorded = record_present(ctx, node, entry, domain)
+    is_recorded = record_present(ctx, node, entry, domain, by=FLEET)
     if is_recorded:
-        follow_hardware(scope, node, domain)
+        follow_hardware(scope, node, domain, by=FLEET)
     return is_recorded
 
 

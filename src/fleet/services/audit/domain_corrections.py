@@ -16,6 +16,7 @@ from fleet.ledger.plan import AddCharge, Plan, ReleaseCharges, SettleCharge, Wri
 from fleet.ledger.records import instances
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
+from fleet.model.access.actor import Actor
 from fleet.model.capacity.admission import Admitted
 from fleet.model.capacity.resources import Amounts
 from fleet.model.data_disks import as_stored
@@ -58,7 +59,7 @@ def charge_for(ctx: NodeAccess, node_id: int, domain: Domain, namespace: str, re
     )
 
 
-def record_present(ctx: NodeAccess, node: ComparedNode, entry: ExpectedInstance, domain: Domain, by: str = "") -> bool:
+def record_present(ctx: NodeAccess, node: ComparedNode, entry: ExpectedInstance, domain: Domain, by: Actor) -> bool:
     """Record that an instance's domain is on this node. False: the instance changed in the meantime."""
     instance = instances.get(ctx.database, entry.uuid)
     if instance is None or instance.state is InstanceState.PENDING:  # only the wait queue admits a pending instance
@@ -91,7 +92,7 @@ def _size_to_charge(instance: InstanceView, domain: Domain) -> Size:
     return smaller(GuestSizes(sizes.current, seen).charged, reserved)
 
 
-def record_absent(ctx: NodeAccess, node: ComparedNode, entry: ExpectedInstance, by: str = "") -> bool:
+def record_absent(ctx: NodeAccess, node: ComparedNode, entry: ExpectedInstance, by: Actor) -> bool:
     """Release the charge of an instance without a domain. False: the instance changed in the meantime."""
     change = _as_read(entry)
     if entry.state is InstanceState.DELETING:
@@ -109,7 +110,7 @@ def record_absent(ctx: NodeAccess, node: ComparedNode, entry: ExpectedInstance, 
     return submit(ctx, Plan(charge=ReleaseCharges(entry.uuid, {}), changes=(change,), events=events))
 
 
-def record_disk_size(scope: NodeScope, found: DomainDifference, by: str = "") -> bool:
+def record_disk_size(scope: NodeScope, found: DomainDifference, by: Actor) -> bool:
     """Charge an instance for the real size of its disk. False: the instance changed in the meantime."""
     assert found.entry is not None
     assert found.domain is not None
@@ -123,7 +124,7 @@ def record_disk_size(scope: NodeScope, found: DomainDifference, by: str = "") ->
     return record_sizes(scope, instance, GuestSizes(size, size), *events)
 
 
-def record_data_disks(scope: NodeScope, found: DomainDifference, by: str = "", *, drops_missing: bool = False) -> bool:
+def record_data_disks(scope: NodeScope, found: DomainDifference, by: Actor, *, drops_missing: bool = False) -> bool:
     """List and charge the disks of the domain. False: that changes nothing, or the instance changed meanwhile.
 
     Only an operator `drops_missing`, because the file of a disk that was taken out of the definition may hold data.
@@ -153,7 +154,7 @@ def record_data_disks(scope: NodeScope, found: DomainDifference, by: str = "", *
 
 
 def follow_disks(
-    scope: NodeScope, node: ComparedNode, domain: Domain, by: str = "", *, drops_missing: bool = False
+    scope: NodeScope, node: ComparedNode, domain: Domain, by: Actor, *, drops_missing: bool = False
 ) -> None:
     """Correct the data disks after another correction. Until then, a move would leave a disk behind."""
     for found in unconfirmed_differences(scope.db, node, [domain]):
@@ -161,7 +162,7 @@ def follow_disks(
             record_data_disks(scope, found, by, drops_missing=drops_missing)
 
 
-def record_hardware(scope: NodeScope, found: DomainDifference, by: str = "") -> bool:
+def record_hardware(scope: NodeScope, found: DomainDifference, by: Actor) -> bool:
     """Charge an instance for the hardware of its domain. False: it has none, or the instance changed meanwhile."""
     domain = found.domain
     assert found.entry is not None
@@ -177,7 +178,7 @@ def record_hardware(scope: NodeScope, found: DomainDifference, by: str = "") -> 
     return isinstance(outcome, Admitted)
 
 
-def follow_hardware(scope: NodeScope, node: ComparedNode, domain: Domain, by: str = "") -> None:
+def follow_hardware(scope: NodeScope, node: ComparedNode, domain: Domain, by: Actor) -> None:
     """`record_present` keeps an instance's options. Its guest may use others, which must not stay free until later."""
     if domain.hardware and found_hardware.is_in_use(domain):
         for found in unconfirmed_differences(scope.db, node, [domain]):
@@ -195,9 +196,9 @@ def _as_read(entry: ExpectedInstance) -> InstanceChange:
 
 
 def events_of(
-    node: ComparedNode, uuid: str, message: str, payload: Mapping[str, object], by: str = ""
+    node: ComparedNode, uuid: str, message: str, payload: Mapping[str, object], by: Actor
 ) -> tuple[Event, ...]:
     return (
-        Event("instance", uuid, message, payload, "warning", by),
-        Event("node", node.name, message, {**payload, "instance": uuid}, "warning", by),
+        Event("instance", uuid, message, payload, "warning", by=by),
+        Event("node", node.name, message, {**payload, "instance": uuid}, "warning", by=by),
     )

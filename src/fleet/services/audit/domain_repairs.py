@@ -10,6 +10,7 @@ from fleet.ledger.records import instances
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange
 from fleet.ledger.records.operations import NewOperation
+from fleet.model.access.actor import Actor
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState, OperationKind
@@ -27,7 +28,7 @@ from fleet.services.operations.engine.submit import submit
 CHANGED: Final = "the instance changed in the meantime; run the audit again"
 
 
-def adopt_domain(ctx: NodeAccess, found: DomainDifference, by: str) -> list[str]:
+def adopt_domain(ctx: NodeAccess, found: DomainDifference, by: Actor) -> list[str]:
     """Charge a domain to its node, as a new instance if the ledger has none. Return notes for the operator."""
     found = after_taking_record(ctx, found)
     notes = []
@@ -62,14 +63,14 @@ def after_taking_record(ctx: NodeAccess, found: DomainDifference) -> DomainDiffe
     return replace(found, entry=entry)
 
 
-def release_charge(ctx: NodeAccess, found: DomainDifference, by: str) -> None:
+def release_charge(ctx: NodeAccess, found: DomainDifference, by: Actor) -> None:
     """Release a charge without a domain, also one that the workers never release."""
     assert found.entry is not None
     if not domain_corrections.record_absent(ctx, found.node, found.entry, by):
         raise Conflict(CHANGED)
 
 
-def correct_size(ctx: NodeAccess, found: DomainDifference, by: str) -> list[str]:
+def correct_size(ctx: NodeAccess, found: DomainDifference, by: Actor) -> list[str]:
     """Make the ledger follow the domain's disks or hardware, which stay as they are. Return notes for the operator."""
     found = after_taking_record(ctx, found)
     if found.kind is DifferenceKind.DATA_DISKS:
@@ -85,14 +86,14 @@ def correct_size(ctx: NodeAccess, found: DomainDifference, by: str) -> list[str]
     return []
 
 
-def _set_aside_missing(ctx: NodeAccess, found: DomainDifference, by: str) -> list[str]:
+def _set_aside_missing(ctx: NodeAccess, found: DomainDifference, by: Actor) -> list[str]:
     assert found.domain is not None
     assert found.entry is not None
     missing = found_disks.missing(found.entry.data_disks, found.entry.unconfirmed_disks, found.domain)
     return dropped_disks.set_aside(ctx, found.node.node_id, found.uuid, missing, by)
 
 
-def correct_data_disks(ctx: NodeAccess, found: DomainDifference, by: str) -> list[str]:
+def correct_data_disks(ctx: NodeAccess, found: DomainDifference, by: Actor) -> list[str]:
     assert found.domain is not None
     notes = _set_aside_missing(ctx, found, by)
     if domain_corrections.record_data_disks(NodeScope(ctx.database), found, by, drops_missing=True):
@@ -108,7 +109,7 @@ def correct_data_disks(ctx: NodeAccess, found: DomainDifference, by: str) -> lis
     return notes
 
 
-def delete_domain(ctx: NodeAccess, whole: Audit, found: DomainDifference, by: str) -> NewOperation:
+def delete_domain(ctx: NodeAccess, whole: Audit, found: DomainDifference, by: Actor) -> NewOperation:
     """Have the node delete a domain without a charge. `whole` is the audit of all nodes."""
     entry = found.entry
     domain = found.domain
@@ -132,12 +133,13 @@ def delete_domain(ctx: NodeAccess, whole: Audit, found: DomainDifference, by: st
         node_id=found.node.node_id,
         step=step,
         params=params.stored(),
+        by=by,
     )
     payload = {"instance": found.uuid, "name": found.name, "operation": clean.uuid}
     plan = Plan(
         changes=() if entry is None else (InstanceChange(uuid=entry.uuid, as_of_us=entry.updated_at_us),),
         operation=clean,
-        events=(Event("node", found.node.name, "domain delete requested", payload, "warning", by),),
+        events=(Event("node", found.node.name, "domain delete requested", payload, "warning", by=by),),
     )
     if not submit(ctx, plan):
         raise Conflict(CHANGED)

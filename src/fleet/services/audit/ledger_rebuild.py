@@ -8,6 +8,7 @@ from fleet.ledger import updates
 from fleet.ledger.checks import address_list
 from fleet.ledger.networks import unknown_guests
 from fleet.ledger.records import cdroms, images, instances
+from fleet.model.access.actor import Actor
 from fleet.model.domains.domain import Domain
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.lifecycle import InstanceState
@@ -20,7 +21,7 @@ from fleet.services.base.context import NodeAccess
 from fleet.services.inventory import nodes
 
 
-def rebuild(ctx: NodeAccess, whole: Audit, by: str, *, dry_run: bool) -> Iterator[dict[str, Any]]:
+def rebuild(ctx: NodeAccess, whole: Audit, by: Actor, *, dry_run: bool) -> Iterator[dict[str, Any]]:
     """Charge each domain that is unknown, has moved or has other data disks, and yield a row about each."""
     copies: dict[str, list[tuple[DomainDifference, Domain]]] = defaultdict(list)
     for found in domain_corrections.with_hardware_first(whole.differences):

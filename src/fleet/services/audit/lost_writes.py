@@ -18,6 +18,7 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.queue import migration
+from fleet.model.access.actor import RECONCILER
 from fleet.model.domains.domain import ComparedNode, DomainState
 from fleet.model.domains.newer_record import is_later
 from fleet.model.errors import Conflict, NotFound, WorkerUnavailable
@@ -36,7 +37,6 @@ from fleet.telemetry import get_logger
 
 POLL_SECONDS: Final = 5.0
 ASKING_SECONDS: Final = 3.0  # no further node is asked afterwards, so that the reconciler keeps its lease
-BY: Final = "reconciler"
 
 _log = get_logger(__name__)
 
@@ -51,7 +51,16 @@ def advance(ctx: Context) -> None:
         due = stored.body["node_ids"]
     else:
         due = [node.node_id for node in observed_domains.nodes(db) if node.backend not in WITHOUT_DRIVER]
-        apply(db, [Plan(events=(Event("cluster", "cluster", "database started without a member", {}, "warning", BY),))])
+        apply(
+            db,
+            [
+                Plan(
+                    events=(
+                        Event("cluster", "cluster", "database started without a member", {}, "warning", by=RECONCILER),
+                    )
+                )
+            ],
+        )
         _store(ctx, cluster, due)
     if not due:
         return
@@ -84,7 +93,7 @@ def _record_unknown_guests(ctx: Context, node: ComparedNode) -> None:
             continue
         try:
             namespace = adopt.namespace_of(found.domain)
-            adopt.record_instance(ctx, nodes.get(ctx.database, node.name), found.domain, namespace, BY)
+            adopt.record_instance(ctx, nodes.get(ctx.database, node.name), found.domain, namespace, RECONCILER)
         except (Conflict, NotFound, ValueError) as error:  # its worker goes on reporting the difference
             _log.warning("lost_write.not_repaired", node=node.name, instance=found.uuid, reason=str(error))
 
@@ -123,10 +132,11 @@ def _removal(ctx: Context, node: ComparedNode, instance: InstanceView) -> Plan:
         node_id=node.node_id,
         step=KEEP_DISKS,
         params=CleanParams(pools=[]).stored(),
+        by=RECONCILER,
     )
     payload = {"instance": instance.uuid, "name": instance.name, "operation": clean_up.uuid}
     return Plan(
         changes=(InstanceChange(uuid=instance.uuid, as_of_us=instance.updated_at_us),),
         operation=clean_up,
-        events=(Event("node", node.name, "domain delete requested", payload, "warning", BY),),
+        events=(Event("node", node.name, "domain delete requested", payload, "warning", by=RECONCILER),),
     )

@@ -18,6 +18,7 @@ from fleet.ledger.records import instances
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.snapshots import snapshot_policies
+from fleet.model.access.actor import Actor
 from fleet.model.config.recovery_defaults import AUTOMATIC_KEYS
 from fleet.model.domains.domain import Domain
 from fleet.model.errors import Conflict
@@ -32,7 +33,7 @@ CAUTIOUS_RECOVERY: Final = dict.fromkeys((*AUTOMATIC_KEYS, "FENCE_CONTROL_HOSTS"
 }
 
 
-def take_back(db: Database, store: DiskSnapshotStore, audit: Audit, by: str, *, dry_run: bool) -> list[str]:
+def take_back(db: Database, store: DiskSnapshotStore, audit: Audit, by: Actor, *, dry_run: bool) -> list[str]:
     """Return sentences for the operator. Call this before the first instance is recorded; later it does nothing."""
     domains = [found.domain for found in audit.differences if found.domain and found.domain.owned]
     if not domains or instances.has_any(db):
@@ -40,7 +41,7 @@ def take_back(db: Database, store: DiskSnapshotStore, audit: Audit, by: str, *, 
     return [*_hold_recovery(db, by, dry_run=dry_run), *_narrow_policy(db, store, domains, by, dry_run=dry_run)]
 
 
-def _hold_recovery(db: Database, by: str, *, dry_run: bool) -> Iterator[str]:
+def _hold_recovery(db: Database, by: Actor, *, dry_run: bool) -> Iterator[str]:
     unset = [entry.key for entry in cluster_config.listing(db) if entry.key in CAUTIOUS_RECOVERY and not entry.is_set]
     if not unset:
         return
@@ -55,7 +56,7 @@ def _hold_recovery(db: Database, by: str, *, dry_run: bool) -> Iterator[str]:
 
 
 def _narrow_policy(
-    db: Database, store: DiskSnapshotStore, domains: Sequence[Domain], by: str, *, dry_run: bool
+    db: Database, store: DiskSnapshotStore, domains: Sequence[Domain], by: Actor, *, dry_run: bool
 ) -> Iterator[str]:
     nightly = snapshot_policies.get(db, CLUSTER)
     if nightly is None or not nightly.is_default:

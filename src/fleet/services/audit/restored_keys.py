@@ -18,6 +18,7 @@ from fleet.ledger.records.access import revocations, suspensions
 from fleet.ledger.records.access.replay import replay
 from fleet.ledger.records.access.revocations import Kind, Revocation
 from fleet.ledger.upgrades import activity
+from fleet.model.access.actor import Actor
 from fleet.names import SYSTEM
 from fleet.services.access import revocation_file
 from fleet.services.access.authentication import FILE_KEY_PREFIX, matches
@@ -35,7 +36,7 @@ class RestoredKeys:
     missing_hosts: Collection[str] = ()  # whose files the restore has lacked
 
 
-def revoke_again(db: Database, admin_key_file: Path, by: str, other_copies: Sequence[Copy] = ()) -> RestoredKeys:
+def revoke_again(db: Database, admin_key_file: Path, by: Actor, other_copies: Sequence[Copy] = ()) -> RestoredKeys:
     """Replay the hosts' files. If revocations may be missing from them, also suspend the users' keys."""
     copies = _copies(db, admin_key_file, other_copies)
     known = revocations.read(db)

@@ -25,6 +25,7 @@ from fleet.ledger.records import operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.queue import migration
+from fleet.model.access.actor import FLEET
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.domains.domain import ComparedNode, Domain, DomainState
 from fleet.model.domains.newer_record import DESTRUCTIVE_KINDS, is_later
@@ -243,7 +244,7 @@ def _refuse(operation: HeldOperation, why: str, state: InstanceState, *, is_repl
         case _:
             plan = _disks_as_before(operation)
     payload = {"instance": uuid, "operation": leased.uuid, "kind": str(leased.kind), "error": why}
-    event = Event("node", leased.node or "", REFUSED, payload, "warning")
+    event = Event("node", leased.node or "", REFUSED, payload, "warning", by=FLEET)
     result = operation.end(OperationState.FAILED, why, replace(plan, events=(*plan.events, event)), is_replay=is_replay)
     notify(operation.ctx, leased.node_id)
     return result
@@ -278,8 +279,10 @@ def _follow(operation: HeldOperation, seen: Sighting) -> None:
     uuid = operation.instance_uuid
     updates.take_record(operation.db, uuid, seen.domain.record)
     entry = observed_domains.entries(operation.db, seen.node.node_id, [uuid])[uuid]
-    if not entry.is_exempt and domain_corrections.record_present(operation.ctx, seen.node, entry, seen.domain):
+    if not entry.is_exempt and domain_corrections.record_present(
+        operation.ctx, seen.node, entry, seen.domain, by=FLEET
+    ):
         scope = NodeScope(operation.db, operation.ctx, seen.node.name, seen.node.node_id)
-        domain_corrections.follow_hardware(scope, seen.node, seen.domain)
-        domain_corrections.follow_disks(scope, seen.node, seen.domain)
+        domain_corrections.follow_hardware(scope, seen.node, seen.domain, by=FLEET)
+        domain_corrections.follow_disks(scope, seen.node, seen.domain, by=FLEET)
         notify(operation.ctx, seen.node.node_id)

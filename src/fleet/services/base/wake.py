@@ -9,6 +9,7 @@ import redis
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import events, operations
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import QueueUnavailable
 from fleet.queue.connection import eviction
 from fleet.queue.jobs import WakeUp, WakeUps
@@ -99,4 +100,8 @@ def record_eviction(db: Database, client: redis.Redis) -> None:
         effect = "queued wake-ups may be dropped without an error; the sweeper finds them later"
         payload = {"policy": policy, "memory_max_bytes": memory_max_bytes, "wanted": "noeviction", "effect": effect}
         _log.error("queue.evicts", **payload)
-        db.unit(lambda conn: events.record(conn, "cluster", "queue", "queue server evicts keys", payload, "warning"))
+        db.unit(
+            lambda conn: events.record(
+                conn, "cluster", "queue", "queue server evicts keys", payload, "warning", by=FLEET
+            )
+        )

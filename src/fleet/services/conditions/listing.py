@@ -6,6 +6,7 @@ from dataclasses import asdict, dataclass, replace
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import NOW
 from fleet.ledger.records.control_plane import conditions
+from fleet.model.access.actor import Actor
 from fleet.model.conditions.condition import Condition, ConditionKind, most_urgent_first
 from fleet.model.errors import NotFound
 from fleet.model.expected_values import Values
@@ -63,7 +64,7 @@ def mute(
     db: Database,
     condition_id: str,
     seconds: int,
-    by: str,
+    by: Actor,
     served_certificate: Expiry | None = None,
     *,
     expected: Values | None = None,

@@ -14,6 +14,7 @@ from fleet.ledger.records.snapshots import (
     snapshot_hosts,
     snapshot_schedules,
 )
+from fleet.model.access.actor import SCHEDULE, Actor
 from fleet.model.data_disks import DATA_DISKS_MAX, DataDisk, as_stored
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.errors import Conflict, NoSuch, NotFound
@@ -153,7 +154,7 @@ def _completed_disks(snapshot: DiskSnapshot, requested: Sequence[DataDisk]) -> l
     return list(disks.values())
 
 
-def delete(ctx: Context, snapshot: DiskSnapshot, *, by: str) -> None:
+def delete(ctx: Context, snapshot: DiskSnapshot, *, by: Actor) -> None:
     if snapshot.is_imported:
         disk_snapshots.abandon(ctx.database, snapshot.uuid)  # an unfinished one has no operation to cancel
     else:
@@ -161,7 +162,7 @@ def delete(ctx: Context, snapshot: DiskSnapshot, *, by: str) -> None:
     _delete(ctx, snapshot, reason="requested", by=by)
 
 
-def _delete(ctx: Context, snapshot: DiskSnapshot, *, reason: str, by: str = "") -> None:
+def _delete(ctx: Context, snapshot: DiskSnapshot, *, reason: str, by: Actor) -> None:
     db = ctx.database
     disk_snapshots.delete(db, snapshot, reason=reason, by=by)
     if db.is_dry_run:
@@ -184,7 +185,7 @@ def rotate(ctx: Context, instance_uuid: str) -> None:
         if snapshot.has_increments and _awaits_read_back(ctx.database, snapshot):
             continue
         with suppress(Conflict):
-            _delete(ctx, snapshot, reason=disk_snapshots.ROTATION)
+            _delete(ctx, snapshot, reason=disk_snapshots.ROTATION, by=SCHEDULE)
 
 
 def _awaits_read_back(db: Database, old: DiskSnapshot) -> bool:

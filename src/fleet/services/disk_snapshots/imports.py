@@ -20,6 +20,7 @@ from fleet.ledger.plan import Outdated, Plan
 from fleet.ledger.records import images
 from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.ledger.records.snapshots.disk_snapshots import Adding
+from fleet.model.access.actor import Actor
 from fleet.model.disks import Disk
 from fleet.model.errors import Conflict, NameTaken, NotFound
 from fleet.model.image import IMPORTED_PREFIX, Firmware, Image, without_file
@@ -204,7 +205,7 @@ def _require_plain_variables(store: DiskSnapshotStore, snapshot: DiskSnapshot) -
                 raise Conflict("the variables include the state of a TPM, which cannot be imported", state="damaged")
 
 
-def complete(ctx: Context, snapshot: DiskSnapshot, *, by: str) -> DiskSnapshot:
+def complete(ctx: Context, snapshot: DiskSnapshot, *, by: Actor) -> DiskSnapshot:
     db = ctx.database
     if snapshot.state is DiskSnapshotState.READY:
         return snapshot

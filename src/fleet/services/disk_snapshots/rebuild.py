@@ -23,6 +23,7 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.snapshots import disk_snapshots, hidden_snapshots, snapshot_checks
 from fleet.ledger.records.snapshots.disk_snapshots import Adding
 from fleet.ledger.records.snapshots.snapshot_checks import Check
+from fleet.model.access.actor import Actor
 from fleet.model.errors import Conflict
 from fleet.model.snapshots import snapshot_chains
 from fleet.model.snapshots.disk_snapshot import Damage, DiskSnapshot, DiskSnapshotState, Link
@@ -37,7 +38,7 @@ _HIDDEN_NOTE: Final = "it was deleted, but later snapshots build on it"
 Row = dict[str, Any]
 
 
-def rebuild(db: Database, store: DiskSnapshotStore, by: str, *, dry_run: bool) -> Iterator[Row]:
+def rebuild(db: Database, store: DiskSnapshotStore, by: Actor, *, dry_run: bool) -> Iterator[Row]:
     """Yield a row about each snapshot in which the ledger and the store differ."""
     states = disk_snapshots.states(db)  # read first: a snapshot is in the store before it is ready
     try:
@@ -64,7 +65,7 @@ def rebuild(db: Database, store: DiskSnapshotStore, by: str, *, dry_run: bool) -
         _check_chains(db, store, disk_snapshots.stored(db, list(folders)))
 
 
-def adopt(db: Database, store: DiskSnapshotStore, uuid: str, by: str) -> Row:
+def adopt(db: Database, store: DiskSnapshotStore, uuid: str, by: Actor) -> Row:
     """List one snapshot whose files, and those of its chains, were put back into the store. Raises Conflict."""
     manifests = {uuid: store.manifest(uuid)}
     snapshot = manifests[uuid].snapshot
@@ -93,7 +94,7 @@ def adopt(db: Database, store: DiskSnapshotStore, uuid: str, by: str) -> Row:
     return rows[uuid]
 
 
-def _forget(db: Database, snapshot: DiskSnapshot, by: str, *, dry_run: bool) -> Row:
+def _forget(db: Database, snapshot: DiskSnapshot, by: Actor, *, dry_run: bool) -> Row:
     if not dry_run:
         disk_snapshots.forget(db, [snapshot.uuid], snapshot.state)
         if snapshot.state is DiskSnapshotState.READY:
@@ -102,7 +103,13 @@ def _forget(db: Database, snapshot: DiskSnapshot, by: str, *, dry_run: bool) -> 
 
 
 def _adopt(
-    db: Database, store: DiskSnapshotStore, known: Stored, manifests: Mapping[str, Manifest], by: str, *, dry_run: bool
+    db: Database,
+    store: DiskSnapshotStore,
+    known: Stored,
+    manifests: Mapping[str, Manifest],
+    by: Actor,
+    *,
+    dry_run: bool,
 ) -> Iterator[Row]:
     # A hidden snapshot may have got files back, and a manifest does not say whether its snapshot has left the rotation.
     whole = {uuid: replace(snapshot, kept_disks=None) for uuid, snapshot in known.items()}
@@ -153,7 +160,7 @@ def _as_hidden(store: DiskSnapshotStore, snapshot: DiskSnapshot, needed_disks: s
     return replace(hidden, kept_disks=tuple(sorted(kept))) if absent and kept else hidden
 
 
-def _hide(db: Database, present: DiskSnapshot, wanted: DiskSnapshot, by: str, *, dry_run: bool) -> Iterator[Row]:
+def _hide(db: Database, present: DiskSnapshot, wanted: DiskSnapshot, by: Actor, *, dry_run: bool) -> Iterator[Row]:
     if present.state is DiskSnapshotState.READY:
         if not dry_run:
             try:
@@ -166,7 +173,7 @@ def _hide(db: Database, present: DiskSnapshot, wanted: DiskSnapshot, by: str, *,
         hidden_snapshots.keep(db, wanted)
 
 
-def _restore(db: Database, snapshot: DiskSnapshot, manifest: Manifest, by: str, *, dry_run: bool) -> Row:
+def _restore(db: Database, snapshot: DiskSnapshot, manifest: Manifest, by: Actor, *, dry_run: bool) -> Row:
     is_hidden = snapshot.state is DiskSnapshotState.HIDDEN
     note = _HIDDEN_NOTE if is_hidden else ""
     if not is_hidden and disk_snapshots.listing(db, snapshot.namespace, 1, name=snapshot.name):
@@ -201,9 +208,9 @@ def _check_chains(db: Database, store: DiskSnapshotStore, stored: Stored) -> Non
             snapshot_checks.request(db, snapshot, anew=True)
 
 
-def _event(message: str, snapshot: DiskSnapshot, by: str, level: str = "info") -> Event:
+def _event(message: str, snapshot: DiskSnapshot, by: Actor, level: str = "info") -> Event:
     payload = {"snapshot": snapshot.uuid, "name": snapshot.name, "instance": snapshot.instance_uuid}
-    return Event("namespace", snapshot.namespace, message, payload, level, by)
+    return Event("namespace", snapshot.namespace, message, payload, level, by=by)
 
 
 def _row(snapshot: DiskSnapshot, result: str, note: str) -> Row:

@@ -40,6 +40,7 @@ from fleet.ledger.nodes import fencings, outages
 from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.control_plane.leases import LeaderLease, LeaseLost
 from fleet.ledger.records.task_state import tasks
+from fleet.model.access.actor import RECOVERY, Actor
 from fleet.model.errors import Conflict, NoSuch, QueueUnavailable
 from fleet.model.fencing.fence_conditions import ATTEMPTS_MAX, ClusterFacts, FenceReason, FenceRefusal, Outage
 from fleet.model.fencing.fence_devices import FenceDevice, Level
@@ -72,7 +73,7 @@ class _HasReturned(Exception):
     pass
 
 
-def request(ctx: Context, name: str, action: FenceAction, by: str) -> Fencing:
+def request(ctx: Context, name: str, action: FenceAction, by: Actor) -> Fencing:
     """Store an operator's request. Only the reconciler can read `FENCE_FILE`."""
     node = nodes.get(ctx.database, name)
     fencing = Fencing(
@@ -198,6 +199,7 @@ class Fencer:
             action=FenceAction.CHECK,
             state=FencingState.RUNNING,
             outage_at=outage.sample_at,
+            by=RECOVERY,
         )
         ended = self._ended(check, Reading(Power.OFF))
         if ended.state is FencingState.FAILED:
@@ -238,6 +240,7 @@ class Fencer:
             state=FencingState.RUNNING,
             power_before=power_before,
             outage_at=outage.sample_at,
+            by=RECOVERY,
         )
         fencing = leases.under_lease(ctx.database, lease, fencings.insert, fencing)
         ctx.fault("reconciler_after_fencing_recorded")

@@ -21,6 +21,7 @@ from fleet.ledger.nodes import blocks, fencings, returns
 from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.control_plane.leases import LeaderLease
 from fleet.ledger.records.task_state import tasks
+from fleet.model.access.actor import RECOVERY
 from fleet.model.fencing.blocks import BlockState
 from fleet.model.fencing.fence_conditions import why_manual
 from fleet.model.fencing.fence_devices import FenceDevice
@@ -88,7 +89,7 @@ class Returner:
     def _end_all(self, lease: LeaderLease) -> None:
         """Otherwise the setting could switch a host on weeks later, when it is turned on again."""
         for name in returns.with_state(self.ctx.database):
-            leases.under_lease(self.ctx.database, lease, returns.end, name, TURNED_OFF)
+            leases.under_lease(self.ctx.database, lease, returns.end, name, TURNED_OFF, RECOVERY)
 
     def _switch_on(self, lease: LeaderLease, returning: NodeReturn) -> None:
         name = returning.name

@@ -21,6 +21,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import fencings, node_registry, power_devices
 from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.control_plane.leases import LeaderLease, LeaseLost
+from fleet.model.access.actor import Actor
 from fleet.model.errors import Conflict
 from fleet.model.fencing.fence_devices import FenceDevice
 from fleet.model.fencing.fencing import FenceAction, Fencing, FencingState, Power
@@ -38,7 +39,7 @@ SILENT: Final = "no fence device has answered"
 _log = get_logger(__name__)
 
 
-def require_not_on(ctx: Context, name: str, by: str) -> None:
+def require_not_on(ctx: Context, name: str, by: Actor) -> None:
     """Raises Conflict. The node may have been removed."""
     db = ctx.database
     if name not in power_devices.nodes(db):

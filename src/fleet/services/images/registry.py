@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 from fleet.arch_names import arch_within, unsupported_arch_within
 from fleet.ledger.records import images
 from fleet.ledger.records.requests.idempotency import Keyed
+from fleet.model.access.actor import Actor
 from fleet.model.access.permissions import Permission
 from fleet.model.base.arch import ARM64, effective_arch
 from fleet.model.errors import Conflict, DatabaseUnavailable, InvalidRequest, NoSuch
@@ -95,7 +96,7 @@ def foresee(ctx: Context, wanted: NewImage) -> list[str]:
     return boot_check.doubts(facts, wanted.name, arch, _checked_firmware(wanted, arch, facts))
 
 
-def _add(ctx: Context, wanted: NewImage, keyed: Keyed | None, *, by: str) -> Image:
+def _add(ctx: Context, wanted: NewImage, keyed: Keyed | None, *, by: Actor) -> Image:
     store = ImageStore(ctx.settings.blobs_path)
     stored = list(wanted.uploads.values())
     hand_over_at = time.monotonic() + HAND_OVER_SECONDS

@@ -12,6 +12,7 @@ from typing import Final
 from fleet.ledger.nodes import pool_nodes
 from fleet.ledger.plan import Plan
 from fleet.ledger.records.events import Event
+from fleet.model.access.actor import Actor
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.storage.leftovers import Leftover, LeftoverId
 from fleet.services.base.context import Context
@@ -96,7 +97,7 @@ def find(ctx: Context, leftover_id: str) -> tuple[Place, Leftover]:
     raise failure or NotFound(f"there is no leftover {leftover_id}{where}; it is gone, or has an owner again")
 
 
-def purge(ctx: Context, leftover_id: str, *, by: str) -> Purged:
+def purge(ctx: Context, leftover_id: str, *, by: Actor) -> Purged:
     place, leftover = find(ctx, leftover_id)
     if leftover.in_use:
         raise Conflict(f"{leftover.path} cannot be purged: {leftover.in_use}", state="in_use")
@@ -122,7 +123,7 @@ def _places(ctx: Context) -> list[Place]:
     ]
 
 
-def _record(ctx: Context, message: str, leftover: Leftover, by: str) -> None:
+def _record(ctx: Context, message: str, leftover: Leftover, by: Actor) -> None:
     payload = {
         "leftover": leftover.id,
         "origin": str(leftover.origin),
@@ -130,4 +131,4 @@ def _record(ctx: Context, message: str, leftover: Leftover, by: str) -> None:
         "nodes": leftover.nodes,
         "size_bytes": leftover.footprint.size_bytes,
     }
-    submit(ctx, Plan(events=(Event("cluster", "storage", message, payload, "warning", by),)))
+    submit(ctx, Plan(events=(Event("cluster", "storage", message, payload, "warning", by=by),)))

@@ -6,6 +6,7 @@ from typing import Any, Final
 from fleet.ledger.backup import offsite
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.snapshots import disk_snapshots
+from fleet.model.access.actor import Actor
 from fleet.model.base.short_ids import abbreviates
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.input_errors import first_few
@@ -23,7 +24,7 @@ ROUNDS_MAX: Final = 3  # the rotation may remove an ancestor that the store had 
 
 
 def fetch(
-    db: Database, store: DiskSnapshotStore, restic: Restic, reference: str, *, set_name: str | None, by: str
+    db: Database, store: DiskSnapshotStore, restic: Restic, reference: str, *, set_name: str | None, by: Actor
 ) -> dict[str, Any]:
     """`reference` is a uuid, a name or NAMESPACE/NAME. The newest set that has it says which snapshot is meant."""
     known = sets.listing(restic)

@@ -21,6 +21,7 @@ from fleet.ledger.nodes import blocks, broken_hosts, outages
 from fleet.ledger.records.control_plane import leases, reconcilers
 from fleet.ledger.records.control_plane.leases import LeaderLease, LeaseLost
 from fleet.ledger.records.task_state import tasks
+from fleet.model.access.actor import RECOVERY
 from fleet.model.fencing.blocks import Block, BlockState
 from fleet.model.tasks.task import TaskKind
 from fleet.services.base.context import Context
@@ -261,7 +262,9 @@ def _end(ctx: Context, lease: LeaderLease, block: Block) -> None:
 
 def _store(ctx: Context, lease: LeaderLease, block: Block, **changes: Any) -> Block:
     changed = replace(block, **changes)
-    stored = block if changed == block else leases.under_lease(ctx.database, lease, blocks.update, block, changed)
+    stored = (
+        block if changed == block else leases.under_lease(ctx.database, lease, blocks.update, block, changed, RECOVERY)
+    )
     if stored is None:
         raise _Outdated
     return stored

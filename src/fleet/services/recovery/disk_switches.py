@@ -28,6 +28,7 @@ from fleet.ledger.records import instances, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
+from fleet.model.access.actor import RECOVERY
 from fleet.model.data_disks import as_stored
 from fleet.model.domains.domain import ComparedNode
 from fleet.model.errors import Conflict, QueueUnavailable, WorkerUnavailable
@@ -78,6 +79,7 @@ def stop_at_return(instance: InstanceView, node_id: int) -> NewOperation | None:
         namespace=instance.namespace,
         node_id=node_id,
         params=PowerParams(stale_memory=True).stored(),
+        by=RECOVERY,
     )
 
 
@@ -118,7 +120,13 @@ def decide(ctx: Context, node: str, uuids: Collection[str]) -> None:
         pool = _current_pool(ctx, instance, move)
         if pool is not None:
             plan = disk_moves.recording(db, instance, move.found_in(pool), charges_spare=False)
-            event = Event("instance", instance.uuid, "current copy of a disk found", {"disk": move.disk, "pool": pool})
+            event = Event(
+                "instance",
+                instance.uuid,
+                "current copy of a disk found",
+                {"disk": move.disk, "pool": pool},
+                by=RECOVERY,
+            )
             submit(ctx, replace(plan, events=(event,)))
 
 

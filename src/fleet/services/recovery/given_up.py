@@ -12,6 +12,7 @@ from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.plan import AddCharge, Plan
 from fleet.ledger.records import instances
 from fleet.ledger.records.instances import InstanceChange, InstanceView
+from fleet.model.access.actor import Actor
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState, Origin
 from fleet.model.nodes.node import NodeAbilities, NodeState, Scheduling
@@ -53,7 +54,7 @@ def abilities_of(db: Database, node: NodeView) -> NodeAbilities:
     )
 
 
-def take_back(ctx: Context, name: str, by: str) -> None:
+def take_back(ctx: Context, name: str, by: Actor) -> None:
     """This is safe to repeat, and changes nothing for a node whose instances have their charges."""
     db = ctx.database
     removed = node_with_instances(db, name)

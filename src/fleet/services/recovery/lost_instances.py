@@ -91,10 +91,10 @@ def _next_plan(ctx: Context, node: NodeView, uuid: str, task: Task) -> Plan | No
         return Plan(charge=release, changes=(failed, *endings))
     error = instance.error if wanted_state(instance, queue) == InstanceState.ERROR else None
     lost = loss_of(instance, queue, error or cause)
-    events = [Event("instance", uuid, "instance lost with its node", {"node": node.name}, "error", task.by)]
+    events = [Event("instance", uuid, "instance lost with its node", {"node": node.name}, "error", by=task.by)]
     # The loss replaces its error, without which it would count as stopped on request.
     if instance.is_off and instance.error and not unrequested_stop(ctx.database, uuid):
-        events.append(Event("instance", uuid, FAILED_BEFORE_LOSS, {"error": instance.error}, "warning"))
+        events.append(Event("instance", uuid, FAILED_BEFORE_LOSS, {"error": instance.error}, "warning", by=task.by))
     return Plan(
         charge=disk_moves.spare_release(ctx.database, instance) or rescues.release(ctx.database, instance),
         changes=(lost, *voiding(*queue), *endings),

@@ -28,6 +28,7 @@ from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.operations import Ending, Handover, NewOperation
 from fleet.ledger.records.queue.migration import Reservation
 from fleet.ledger.records.task_state import tasks
+from fleet.model.access.actor import RECOVERY
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.nodes.node import NodeState
 from fleet.model.operations.operation import AFTER_RESTART, CREATING_STEP, FORCED, MigrationStep, OperationView
@@ -119,7 +120,11 @@ def end_at_giving_up(
             clean_up = clean.keeping_older_disk(ctx.new_uuid(), reservation, move)
             return Plan(charge=SettleMove(instance.uuid), changes=(arrived, ending), operation=clean_up)
         on_destination = partial(
-            NewOperation, instance_uuid=instance.uuid, namespace=instance.namespace, node_id=reservation.destination
+            NewOperation,
+            instance_uuid=instance.uuid,
+            namespace=instance.namespace,
+            node_id=reservation.destination,
+            by=RECOVERY,
         )
         power_change = None
         overtaken: tuple[Ending, ...] = ()
@@ -176,7 +181,16 @@ def _leave_to_destination(
         charge=SettleMove(instance.uuid),
         changes=(lost, ending, *behind),
         operation=clean.in_doubt(ctx.new_uuid(), reservation, assumed=reservation.destination),
-        events=(Event("instance", instance.uuid, "instance lost with its node", {"node": instance.node}, "error"),),
+        events=(
+            Event(
+                "instance",
+                instance.uuid,
+                "instance lost with its node",
+                {"node": instance.node},
+                "error",
+                by=RECOVERY,
+            ),
+        ),
     )
 
 

@@ -14,6 +14,7 @@ from fleet.ledger.records import instances, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.queue import migration
+from fleet.model.access.actor import Actor
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.nodes.node import Scheduling
@@ -63,7 +64,7 @@ def _require_no_evacuation(ctx: Context, name: str, instance: InstanceView | Non
         )
 
 
-def _next_plan(ctx: Context, node: NodeView, uuid: str, by: str) -> Plan:
+def _next_plan(ctx: Context, node: NodeView, uuid: str, by: Actor) -> Plan:
     db = ctx.database
     why = f"node {node.name} was given up as lost"
     instance = instances.get(db, uuid)
@@ -98,7 +99,7 @@ def _next_plan(ctx: Context, node: NodeView, uuid: str, by: str) -> Plan:
         charge=ReleaseCharges(uuid, {"lost": True}),
         changes=(ended, *endings_of(pointless, why)),
         disk_snapshot=loss.rotation_after_loss(uuid, queue),
-        events=(Event("instance", uuid, "instance lost with its node", {"node": node.name}, "error", by),),
+        events=(Event("instance", uuid, "instance lost with its node", {"node": node.name}, "error", by=by),),
     )
 
 

@@ -31,6 +31,7 @@ from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import Ending, NewParams
 from fleet.ledger.records.queue import migration
 from fleet.ledger.records.queue.migration import Reservation
+from fleet.model.access.actor import RECOVERY
 from fleet.model.capacity.resources import Amounts
 from fleet.model.disks import DEFAULT_POOL, pools_with_files
 from fleet.model.lifecycle import InstanceState, OperationKind
@@ -182,6 +183,6 @@ def _record_on_other_node(ctx: Context, instance: InstanceView, clean_up: Operat
     charge = _charge_on(ctx, instance, other)
     move = _move_to(ctx.database, instance, other)
     payload = {"node": clean_up.node, "previous_node": instance.node, "previous_state": str(instance.state)}
-    found = Event("instance", uuid, FOUND, payload, "warning")
+    found = Event("instance", uuid, FOUND, payload, "warning", by=RECOVERY)
     older_disk = clean.keeping_disk(ctx.new_uuid(), move, move.source)
     observed_domains.record(ctx.database, charge, Plan(changes=(as_read,), operation=older_disk, events=(found,)))

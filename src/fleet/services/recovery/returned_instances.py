@@ -11,6 +11,7 @@ from fleet.ledger.records.instances import InstanceChange
 from fleet.ledger.records.operations import Handover, NewOperation
 from fleet.ledger.records.queue import migration
 from fleet.ledger.records.task_state import evacuation
+from fleet.model.access.actor import RECOVERY
 from fleet.model.lifecycle import SLEEPING, InstanceState, OperationKind
 from fleet.model.operations.operation import (
     AFTER_RESTART,
@@ -70,6 +71,7 @@ def resume_returned(ctx: Context) -> None:
                 step=step,
                 attempts_max=ATTEMPTS_MAX,
                 params=PowerParams(stale_memory=True).stored() if instance.lost_from == STALE_MEMORY else None,
+                by=RECOVERY,
             )
         back = InstanceChange(
             uuid=uuid,
@@ -80,6 +82,12 @@ def resume_returned(ctx: Context) -> None:
             error=instance.error if state is InstanceState.ERROR else None,
         )
         back = disk_switches.at_return(back, instance)
-        event = Event("instance", uuid, "instance returned with its node", {"node": instance.node, "state": str(state)})
+        event = Event(
+            "instance",
+            uuid,
+            "instance returned with its node",
+            {"node": instance.node, "state": str(state)},
+            by=RECOVERY,
+        )
         plan = Plan(changes=(back, *clean.end_doubts(ctx.database, uuid)), operation=operation, events=(event,))
         submit(ctx, replace(plan, fault="reconciler_before_resume_commit"))

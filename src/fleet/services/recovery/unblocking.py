@@ -11,6 +11,7 @@ from fleet.ledger.nodes import blocks
 from fleet.ledger.plan import Plan
 from fleet.ledger.records import instances, operations
 from fleet.ledger.records.instances import InstanceChange
+from fleet.model.access.actor import Actor
 from fleet.model.errors import Conflict, NoSuch, QueueUnavailable, WorkerUnavailable
 from fleet.model.fencing.blocks import Block, BlockState
 from fleet.model.lifecycle import InstanceState, OperationKind
@@ -60,7 +61,7 @@ def may_stop(scope: NodeScope, node: str, uuid: Id) -> bool:
     return submit(scope.ctx, Plan(changes=(as_read,), operation=start))
 
 
-def lift_removed(db: Database, name: str, by: str) -> Block:
+def lift_removed(db: Database, name: str, by: Actor) -> Block:
     """The admin confirms that the host runs no QEMU from before its block."""
     block = blocks.get(db, name)
     if block is None or block.state is BlockState.NONE:

@@ -20,6 +20,7 @@ from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.ledger.records.snapshots.disk_snapshots import Reading
+from fleet.model.access.actor import Actor
 from fleet.model.domains.domain import Domain, DomainState
 from fleet.model.errors import Busy, Conflict, DatabaseUnavailable, FleetError, WorkerUnavailable
 from fleet.model.instances.identity import first_uuid
@@ -74,7 +75,7 @@ class Order:
     rebuild: bool = False
     disks_on: str | None = None  # the node whose copies count, for the guest of a removed node
     dry_run: bool = False
-    by: str = ""
+    by: Actor
 
     @property
     def gives_up_copies(self) -> bool:
@@ -266,7 +267,7 @@ def _foresee(ctx: Context, instance: InstanceView, choice: Choice, revival: Revi
 
 
 def _without_stale_charge(
-    ctx: Context, instance: InstanceView, revived: InstanceView, census: Census, by: str
+    ctx: Context, instance: InstanceView, revived: InstanceView, census: Census, by: Actor
 ) -> InstanceView:
     """Release a charge that needs a new admission, as the comparison of domains would within minutes."""
     db = ctx.database
@@ -291,7 +292,7 @@ def _without_stale_charge(
 
 
 def _request(
-    ctx: Context, instance: InstanceView, choice: Choice, disks: DiskPlan, revival: Revival, by: str
+    ctx: Context, instance: InstanceView, choice: Choice, disks: DiskPlan, revival: Revival, by: Actor
 ) -> Revival | str:
     """Queue the operation. A text says why no node of the choice admits the guest."""
     operation_id = ctx.new_uuid()
@@ -305,7 +306,7 @@ def _request(
 
     def admission(on: Candidate) -> Plan:
         plan = plan_on(node_id=on.node_id, node=on.node)
-        placed = placed_event.of(instance.uuid, on, on.charge.size, operation=operation_id)
+        placed = placed_event.of(instance.uuid, on, on.charge.size, operation=operation_id, by=by)
         return replace(plan, charge=on.charge, guards=on.guards, decision=on.decision, events=(*placed, *plan.events))
 
     request = revival_placement.request_for(ctx, revival_placement.as_revived(ctx.database, instance, disks), choice)
@@ -321,7 +322,7 @@ def _request(
 
 
 def _plan(
-    instance: InstanceView, disks: DiskPlan, operation_id: str, by: str, *, node_id: int, node: str | None
+    instance: InstanceView, disks: DiskPlan, operation_id: str, by: Actor, *, node_id: int, node: str | None
 ) -> Plan:
     params = RevivalParams(
         snapshot=disks.snapshot.uuid if disks.snapshot else None,
@@ -348,11 +349,12 @@ def _plan(
         node_id=node_id,
         known=(),
         params=params.stored(),
+        by=by,
     )
     payload = {"node": node, "operation": operation_id, "disks": disks.by_name()}
     return Plan(
         changes=(change,),
         operation=operation,
         disk_snapshot=Reading(params.snapshot) if params.snapshot else None,
-        events=(Event("instance", instance.uuid, "instance revival requested", payload, "warning", by),),
+        events=(Event("instance", instance.uuid, "instance revival requested", payload, "warning", by=by),),
     )

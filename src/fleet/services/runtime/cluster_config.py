@@ -9,6 +9,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import abilities, node_registry, supplies
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.control_plane.cluster_config import ConfigEntry
+from fleet.model.access.actor import Actor
 from fleet.model.base.timestamps import iso
 from fleet.model.config.cluster_config import ClusterConfig, cluster_key, parse_cluster_value
 from fleet.model.disks import DEFAULT_POOL
@@ -31,7 +32,7 @@ def put(
     value: str,
     *,
     expected: Values | None = None,
-    by: str,
+    by: Actor,
     reservations: Mapping[str, Any] | None = None,
 ) -> ConfigEntry:
     """Validate and store a value. A change writes an event that names the caller."""

@@ -16,6 +16,7 @@ from fleet.ledger.records import images, instances
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.history import decisions
 from fleet.ledger.records.instances import InstanceChange, InstanceView
+from fleet.model.access.actor import FLEET
 from fleet.model.base.arch import effective_arch
 from fleet.model.capacity.admission import Charge
 from fleet.model.capacity.resources import AMOUNT_MAX, Amounts
@@ -286,7 +287,7 @@ def named_move_plan(ctx: Context, current: ChargedInstance, reason: Reason, on: 
     plan = move_plan(current, reason, on, named=True, overridden=[name for name in given if given[name]])
     events = plan.events
     if Constraints.of(original, ()):
-        events += (Event("instance", current.instance.uuid, OVERRIDDEN, {"node_id": on.node_id}, "warning"),)
+        events += (Event("instance", current.instance.uuid, OVERRIDDEN, {"node_id": on.node_id}, "warning", by=FLEET),)
     return replace(plan, guards=replace(on.guards, rules=None), events=events)
 
 
@@ -304,6 +305,7 @@ def _placed_events(
         message=message,
         from_node=current.node,
         reason=str(reason),
+        by=FLEET,
         **payload,
         previous_node=None if reason is Reason.RESIZE else current.node,  # the node that it may not choose
     )
@@ -319,7 +321,9 @@ def place_again(
     if isinstance(placed, Outdated):
         return placed
     if isinstance(placed, Refusal):
-        placed_event.record_refused(ctx.database, uuid, placed, reason=str(request.reason), from_node=current.node)
+        placed_event.record_refused(
+            ctx.database, uuid, placed, reason=str(request.reason), from_node=current.node, by=FLEET
+        )
         return placed
     # An existing charge is ours if our decision was stored, because one transaction writes both.
     is_ours = placed.is_new or decisions.get(ctx.database, placed.decision_id) is not None

@@ -22,6 +22,7 @@ from fleet.ledger.plan import Plan, Postponed, SurvivalProof
 from fleet.ledger.records import events
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceView
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.resources import Amounts
 from fleet.model.request import InstanceRequest
 from fleet.model.scheduling.decision import Decision
@@ -264,9 +265,9 @@ def events_of(stranding: Stranding, admitted: Sequence[Growing]) -> tuple[Event,
     found = []
     for instance in admitted:
         if instance.uuid in stranding.anyway:
-            found.append(Event("instance", instance.uuid, UNPROTECTED, {"node": instance.node}, "warning"))
+            found.append(Event("instance", instance.uuid, UNPROTECTED, {"node": instance.node}, "warning", by=FLEET))
         if stranding.waiting:
-            found.append(Event("instance", instance.uuid, REPLICA_WAITS, {"node": instance.node}, "warning"))
+            found.append(Event("instance", instance.uuid, REPLICA_WAITS, {"node": instance.node}, "warning", by=FLEET))
     return tuple(found)
 
 

@@ -15,6 +15,7 @@ from fleet.ledger.plan import Plan
 from fleet.ledger.records import instances, operations
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.task_state import tasks
+from fleet.model.access.actor import UNKNOWN, Actor
 from fleet.model.errors import Busy, Conflict, InvalidRequest, NodeNotFound, NotFound, RateLimited
 from fleet.model.expected_values import Values
 from fleet.model.input_errors import invalid
@@ -68,7 +69,7 @@ def preview(
     options = DrainDetails(
         destinations=destinations, any=allow_any or destinations is None, parallel=parallel, ignore_pins=ignore_pins
     )
-    task = Task(kind=TaskKind.DRAIN, node=name, details=options.stored(), reason=reason)
+    task = Task(kind=TaskKind.DRAIN, node=name, details=options.stored(), reason=reason, by=UNKNOWN)
     forecast = Forecast(ctx)
     residents = {resident.uuid: resident for resident in drains.residents(ctx.database, node.node_id)}
     task = replace(task, moves=tuple(steps.new_moves(task, residents.values())))
@@ -97,7 +98,7 @@ def foresee(
     return [_foresee(ctx, task, forecast, node, residents[unit.instance_uuid], unit)[0]]
 
 
-def start(ctx: Context, planned: Task, deadline_seconds: int | None = None, *, by: str = "") -> Task:
+def start(ctx: Context, planned: Task, deadline_seconds: int | None = None, *, by: Actor) -> Task:
     """Store a preview as a task, and close its node to new instances."""
     options = replace(DrainDetails.of(planned.details), go=None)
     return steps.start(ctx, replace(planned, by=by, details=options.stored()), deadline_seconds)
@@ -138,7 +139,7 @@ def allow_for_shutdowns(ctx: Context, task: Task) -> Task:
 def step(ctx: Context, task: Task) -> None:
     node = node_registry.get(ctx.database, task.node)
     if node is None or node.scheduling is not Scheduling.DRAINING:
-        steps.cancel(ctx, task.id)
+        steps.cancel(ctx, task.id, by=task.by)
         return
     snapshot_schedule.cancel_among(ctx, operations.open_on(ctx.database, node.node_id, OperationKind.SNAPSHOT), task.by)
     residents = {resident.uuid: resident for resident in leaving(ctx, task, node.node_id)}
@@ -379,9 +380,9 @@ def _leaver(ctx: Context, task: Task, move: Move, needed: Collection[str] = ()) 
 
     def make_plan(on: Candidate, operation_id: str) -> Plan:
         plan = reschedule.move_plan(current, Reason.MIGRATE, on)
-        operation = migration_requests.new_migration(operation_id, instance, on.node_id)
+        operation = migration_requests.new_migration(operation_id, instance, on.node_id, task.by)
         operation = migration_requests.for_task(operation, task, DrainDetails.of(task.details).parallel)
-        return migration_requests.with_migration(plan, operation, queue, by=task.by)
+        return migration_requests.with_migration(plan, operation, queue)
 
     unstarted = replace(move, destination=move.failed_on, operation_id=None)
     return Leaver(move=unstarted, current=current, requests=requests, make_plan=make_plan)

@@ -16,6 +16,7 @@ from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.snapshots.disk_snapshots import Reading
 from fleet.ledger.records.task_state import tasks
 from fleet.ledger.records.task_state.tasks import TaskChange
+from fleet.model.access.actor import UNKNOWN
 from fleet.model.capacity.resources import Amounts
 from fleet.model.data_disks import as_stored
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk, gb_by_pool
@@ -101,7 +102,7 @@ def preview(
     require_silent(ctx, node, ask_worker=ask_worker)
     details = EvacuationDetails(rebuild=rebuild, restore=restore, roll_back=roll_back, blocked_only=blocked_only)
     params = EvacuationTaskParams(replaces_devices=replaces_devices)
-    task = Task(kind=TaskKind.EVACUATE, node=name, details=details.stored(), params=params.stored())
+    task = Task(kind=TaskKind.EVACUATE, node=name, details=details.stored(), params=params.stored(), by=UNKNOWN)
     uncharged = given_up.awaiting_take_back(ctx.database, node)
     residents = drains.residents(ctx.database, node.node_id) + uncharged
     task = replace(task, moves=tuple(steps.new_moves(task, residents)))
@@ -496,6 +497,7 @@ def _plan(
         node_id=on.node_id,
         params=params.stored(),
         deadline_seconds=max(PICK_UP_SECONDS, seconds_left),
+        by=task.by,
     )
     is_still_lost = InstanceChange(uuid=uuid, states={InstanceState.LOST}, on_node=current.charge.node_id)
     plan = move_plan(current, Reason.EVACUATE, on)

@@ -11,6 +11,7 @@ from fleet.ledger.nodes import drains, node_registry
 from fleet.ledger.nodes.drains import NodeResident
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records.instances import InstanceView
+from fleet.model.access.actor import RECOVERY
 from fleet.model.lifecycle import InstanceState
 from fleet.model.nodes.node import NodeState
 from fleet.model.nodes.sample import offline_networks
@@ -28,6 +29,7 @@ def preview(ctx: Context, node: NodeView, guests: Sequence[InstanceView]) -> Tas
         node=node.name,
         details=RebalanceDetails(broken_host=True).stored(),
         params=RebalanceParams(max_moves=0).stored(),
+        by=RECOVERY,
     )
     residents = drains.residents(ctx.database, node.node_id)
     running = _running(residents)

@@ -25,6 +25,7 @@ from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records import instances, operations
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.queue import migration
+from fleet.model.access.actor import FLEET, RECOVERY
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.nodes.node import NodeState
@@ -46,7 +47,7 @@ _KEEPING_DISKS: Final = frozenset({EvacuationMethod.RESTART, EvacuationMethod.CR
 def preview(ctx: Context, node: NodeView, guests: Sequence[InstanceView]) -> Task:
     """Only the moves that are `planned` can start. The others say why."""
     details = EvacuationDetails(broken_host=True)
-    task = Task(kind=TaskKind.EVACUATE, node=node.name, details=details.stored())
+    task = Task(kind=TaskKind.EVACUATE, node=node.name, details=details.stored(), by=RECOVERY)
     possible = []
     staying = []
     for guest, move in zip(guests, steps.new_moves(task, guests), strict=True):
@@ -68,7 +69,7 @@ def cancel_moves(ctx: Context, guest: InstanceView) -> None:
     for operation in operations.unfinished(ctx.database, guest.uuid):
         if operation.kind in _MOVES and operation.cancel_requested_at is None:
             with suppress(Conflict):  # it is too late
-                cancel(ctx, operation)
+                cancel(ctx, operation, by=FLEET)
 
 
 def step(ctx: Context, task: Task) -> None:

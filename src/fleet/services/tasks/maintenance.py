@@ -16,6 +16,7 @@ from fleet.ledger.nodes import maintenance_nodes, node_names, node_registry
 from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records import instances, operations
 from fleet.ledger.records.task_state import displaced_guests, maintenance_guests, tasks
+from fleet.model.access.actor import Actor
 from fleet.model.errors import Conflict, NodeNotFound, NotFound
 from fleet.model.expected_values import Values, require_as_expected
 from fleet.model.input_errors import invalid
@@ -58,7 +59,7 @@ def start(
     ignore_down_siblings: bool = False,
     pause_after_wave: bool = False,
     dry_run: bool = False,
-    by: str = "",
+    by: Actor,
 ) -> Maintenance:
     if shutdown_seconds is not None and not stop_unmovable:
         raise invalid("shutdown_seconds", "applies only if the maintenance may stop the guests that cannot move")
@@ -124,7 +125,7 @@ def _power_cuts(ctx: Context, task: Task, members: Sequence[Member]) -> list[str
     ]
 
 
-def done(ctx: Context, node: str, *, by: str = "") -> None:
+def done(ctx: Context, node: str, *, by: Actor) -> None:
     """Report that the work on a ready node has ended. This is safe to repeat."""
     member = _member(ctx, node)
     if member.state is MaintenanceState.READY:
@@ -138,7 +139,7 @@ def done(ctx: Context, node: str, *, by: str = "") -> None:
         raise Conflict(f"node {node} is not ready: it is {member.state}; see `fleet maintenance show`")
 
 
-def skip(ctx: Context, node: str, *, by: str = "") -> None:
+def skip(ctx: Context, node: str, *, by: Actor) -> None:
     """Go on without a node. This is safe to repeat."""
     for _ in MaintenanceState:  # a try fails only if the node has reached a later state
         member = _member(ctx, node)
@@ -151,7 +152,7 @@ def skip(ctx: Context, node: str, *, by: str = "") -> None:
             return
 
 
-def proceed(ctx: Context, node: str, *, by: str = "") -> str:
+def proceed(ctx: Context, node: str, *, by: Actor) -> str:
     """Let a node go on without the guests that it waits for now, and say what that did.
 
     A guest that fails later holds it up again.
@@ -206,7 +207,7 @@ def resume(ctx: Context) -> None:
         ctx.database.unit(lambda conn: maintenance_nodes.resume(conn, found.task, wave))
 
 
-def cancel(ctx: Context, *, expected: Values | None = None, by: str = "") -> None:
+def cancel(ctx: Context, *, expected: Values | None = None, by: Actor) -> None:
     task_id = latest(ctx).task.id
     require_as_expected(expected, {"id": task_id})
     steps.cancel(ctx, task_id, by=by)
@@ -261,9 +262,13 @@ def _begin_wave(ctx: Context, task: Task, waiting: Sequence[Member], number: int
     for member in waiting:
         why = _why_left_out(ctx, task, unmovable[member.node])
         if member.node not in registered:
-            maintenance_wave.skip(ctx, member, "it was removed")
+            maintenance_wave.skip(ctx, member, "it was removed", by=task.by)
         elif why:
-            db.unit(partial(maintenance_nodes.change_state, member=member, to=MaintenanceState.LEFT_OUT, why=why))
+            db.unit(
+                partial(
+                    maintenance_nodes.change_state, member=member, to=MaintenanceState.LEFT_OUT, why=why, by=task.by
+                )
+            )
         else:
             candidates[member.node] = member
     if not candidates:
@@ -302,7 +307,9 @@ def _leave_out(ctx: Context, task: Task, held: Mapping[str, Sequence[Obstacle]])
     leaving = [member for member in members if member.node in hopeless and member.state is MaintenanceState.WAITING]
     for member in leaving:
         why = maintenance_siblings.why_left_out(held[member.node])
-        ctx.database.unit(partial(maintenance_nodes.change_state, member=member, to=MaintenanceState.LEFT_OUT, why=why))
+        ctx.database.unit(
+            partial(maintenance_nodes.change_state, member=member, to=MaintenanceState.LEFT_OUT, why=why, by=task.by)
+        )
     return bool(leaving)
 
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from fleet.ledger.db.row_by_row import chunks
 from fleet.ledger.records import instances
 from fleet.ledger.records.instances import InstanceView
+from fleet.model.access.actor import UNKNOWN
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState
 from fleet.model.tasks.task import PARALLEL, Task, TaskKind
@@ -88,7 +89,7 @@ class Planner:
         """Return the drain of a node of the wave, ready to be stored. It leaves stopped and unmovable guests alone."""
         staying = self._waves.unmovable(node)
         details = DrainDetails(parallel=PARALLEL, ignore_pins=self._ignore_pins, staying=sorted(staying))
-        task = Task(kind=TaskKind.DRAIN, node=node, details=details.stored())
+        task = Task(kind=TaskKind.DRAIN, node=node, details=details.stored(), by=UNKNOWN)
         residents = drain.leaving(self._ctx, task, self._nodes.node_ids[self._nodes.index[node]])
         moves = []
         for move in steps.new_moves(task, residents):

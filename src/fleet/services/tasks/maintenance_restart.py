@@ -9,6 +9,7 @@ from functools import partial
 
 from fleet.ledger.nodes import maintenance_nodes
 from fleet.ledger.records.task_state import maintenance_guests, tasks
+from fleet.model.access.actor import MAINTENANCE
 from fleet.model.errors import Conflict, NotFound, RateLimited
 from fleet.model.lifecycle import POWERED, InstanceState, OperationKind, OperationState
 from fleet.model.tasks.task import TaskKind
@@ -18,8 +19,6 @@ from fleet.services.tasks import steps
 from fleet.services.tasks.guest_health import GuestHealth, GuestHistory
 from fleet.services.tasks.maintenance_siblings import Siblings
 from fleet.telemetry import get_logger, logged_errors
-
-BY = "maintenance"  # tells a tenant why its guest was stopped
 
 _log = get_logger(__name__)
 
@@ -40,7 +39,7 @@ def _advance_guest(ctx: Context, uuid: str, health: GuestHealth, siblings: Sibli
     if _needs_start(guest):
         with suppress(Conflict, NotFound, RateLimited):  # the next pass tries again
             if maintenance_guests.has(db, uuid):  # its owner may have stopped it since the list was read
-                queue_power_change(ctx, uuid, None, OperationKind.START, by=BY)
+                queue_power_change(ctx, uuid, None, OperationKind.START, by=MAINTENANCE)
         return
     down = health.down(guest)
     if down is None and siblings.group_of(guest.instance):

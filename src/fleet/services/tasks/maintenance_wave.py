@@ -11,6 +11,7 @@ from fleet.ledger.nodes.node_registry import NodeView
 from fleet.ledger.records import instances, operations
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.task_state import maintenance_guests, tasks
+from fleet.model.access.actor import FLEET, MAINTENANCE, Actor
 from fleet.model.errors import Conflict, NotFound, RateLimited
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.nodes.node import NodeState, Scheduling
@@ -25,7 +26,6 @@ from fleet.services.operations.power import end_rescue, shutdown
 from fleet.services.operations.power.power import queue_power_change
 from fleet.services.tasks import maintenance_restart, steps
 from fleet.services.tasks.guest_health import GuestHealth
-from fleet.services.tasks.maintenance_restart import BY
 from fleet.services.tasks.maintenance_siblings import Siblings, StopCheck, why_waiting
 from fleet.telemetry import get_logger, logged_errors
 
@@ -35,7 +35,7 @@ _log = get_logger(__name__)
 
 
 def advance(ctx: Context) -> None:
-    skip_abandoned(ctx)
+    skip_abandoned(ctx, by=FLEET)
     siblings = Siblings(ctx.database)
     maintenance_restart.advance(ctx, siblings)
     members = maintenance_nodes.listing(ctx.database, IN_WAVE)
@@ -46,12 +46,12 @@ def advance(ctx: Context) -> None:
             _advance_node(ctx, member, nodes.get(member.node), siblings)
 
 
-def skip_abandoned(ctx: Context, by: str = "") -> None:
+def skip_abandoned(ctx: Context, by: Actor) -> None:
     for member in maintenance_nodes.abandoned(ctx.database):
         skip(ctx, member, "the maintenance ended first", by)
 
 
-def skip(ctx: Context, member: Member, why: str, by: str = "") -> None:
+def skip(ctx: Context, member: Member, why: str, by: Actor) -> None:
     """Undo the drain of a node that is not ready yet. One that has been ready may be broken, so it stays closed."""
     write = maintenance_nodes.change_state
     if member.state is MaintenanceState.DRAINING:
@@ -59,7 +59,7 @@ def skip(ctx: Context, member: Member, why: str, by: str = "") -> None:
             steps.cancel(ctx, member.drain_id or "", by=by)
         _withdraw_stops(ctx, member)
         write = maintenance_nodes.release
-    ctx.database.unit(lambda conn: write(conn, member, MaintenanceState.SKIPPED, why, by))
+    ctx.database.unit(lambda conn: write(conn, member, MaintenanceState.SKIPPED, why, by=by))
 
 
 def explain(ctx: Context, member: Member, why: str) -> None:
@@ -89,11 +89,11 @@ def _advance_node(ctx: Context, member: Member, node: NodeView | None, siblings:
     drain = None if member.state in IN_MAINTENANCE else tasks.get(ctx.database, member.drain_id or "")
     why = None
     if node is None:
-        skip(ctx, member, "it was removed")
+        skip(ctx, member, "it was removed", by=FLEET)
     elif drain and drain.state is TaskState.CANCELLED:
-        skip(ctx, member, "its drain was cancelled")
+        skip(ctx, member, "its drain was cancelled", by=FLEET)
     elif node.scheduling is Scheduling.ENABLED:
-        skip(ctx, member, "it was uncordoned")
+        skip(ctx, member, "it was uncordoned", by=FLEET)
     elif node.scheduling is Scheduling.DRAINING and member.state is MaintenanceState.DRAINING:
         why = _why_missing(node) or _why_draining(drain)
     elif member.state is MaintenanceState.DRAINING:
@@ -128,7 +128,7 @@ def _make_ready(ctx: Context, member: Member, node: NodeView, drain: Task | None
         return None
     rescued = [resident for resident in drains.residents(ctx.database, node.node_id) if resident.has_rescue]
     for resident in rescued:
-        end_rescue.request(ctx, resident.uuid, "its node is in a maintenance", by=BY)
+        end_rescue.request(ctx, resident.uuid, "its node is in a maintenance", by=MAINTENANCE)
     if any(resident.state == InstanceState.RUNNING for resident in rescued):
         awaited = f"it waits for the rescue of {steps.listed([resident.name for resident in rescued])} to end"
         uuid = next(resident.uuid for resident in rescued if resident.state == InstanceState.RUNNING)
@@ -151,7 +151,9 @@ def _make_ready(ctx: Context, member: Member, node: NodeView, drain: Task | None
     if not options.stop_unmovable:  # they were off when the wave began
         guests = instances.listing(ctx.database, None, len(running), uuids=list(running))
         why = needs_consent(guests, ignores_pins=options.ignore_pins)
-        ctx.database.unit(lambda conn: maintenance_nodes.release(conn, member, MaintenanceState.LEFT_OUT, why))
+        ctx.database.unit(
+            lambda conn: maintenance_nodes.release(conn, member, MaintenanceState.LEFT_OUT, why, by=FLEET)
+        )
         return None
     if _postpone_for_siblings(ctx, member, running.keys() - held.keys(), siblings):
         return None
@@ -203,7 +205,7 @@ def _postpone_for_siblings(ctx: Context, member: Member, uuids: Iterable[str], s
         return False
     _withdraw_stops(ctx, member)
     why = why_waiting(member.node, obstacles)
-    ctx.database.unit(lambda conn: maintenance_nodes.release(conn, member, MaintenanceState.WAITING, why))
+    ctx.database.unit(lambda conn: maintenance_nodes.release(conn, member, MaintenanceState.WAITING, why, by=FLEET))
     return True
 
 
@@ -213,7 +215,7 @@ def _withdraw_stops(ctx: Context, member: Member) -> None:
         for operation in operations.unfinished(ctx.database, uuid):
             if operation.kind is OperationKind.STOP and not operation.attempts:  # it has not reached the guest
                 with suppress(Conflict):  # it has just ended
-                    cancel(ctx, operation, by=BY)
+                    cancel(ctx, operation, by=MAINTENANCE)
 
 
 def _stop(ctx: Context, member: Member, uuid: str, shutdown_seconds: int | None) -> None:
@@ -227,7 +229,7 @@ def _stop(ctx: Context, member: Member, uuid: str, shutdown_seconds: int | None)
         maintenance_guests.forget(ctx.database, uuid)
         return
     with suppress(Conflict, NotFound, RateLimited):  # the next pass tries again
-        queue_power_change(ctx, uuid, None, OperationKind.STOP, shutdown_seconds=shutdown_seconds, by=BY)
+        queue_power_change(ctx, uuid, None, OperationKind.STOP, shutdown_seconds=shutdown_seconds, by=MAINTENANCE)
 
 
 def _runs_on(ctx: Context, member: Member, uuid: str) -> bool:
@@ -259,5 +261,5 @@ def _reopen(ctx: Context, member: Member, node: NodeView, siblings: Siblings) ->
         awaited.difference_update(params.waived_on(member.node))
     if awaited:  # it stays closed, because the work on it may be the reason
         return maintenance_restart.why_waiting(ctx, member.node, awaited)
-    ctx.database.unit(lambda conn: maintenance_nodes.release(conn, member, MaintenanceState.FINISHED))
+    ctx.database.unit(lambda conn: maintenance_nodes.release(conn, member, MaintenanceState.FINISHED, by=FLEET))
     return None

@@ -9,6 +9,7 @@ from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.records import instances
 from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.ledger.records.task_state import rebalancing, tasks
+from fleet.model.access.actor import UNKNOWN, Actor
 from fleet.model.lifecycle import InstanceState
 from fleet.model.request import InstanceRequest
 from fleet.model.storage import closed_pools
@@ -44,7 +45,9 @@ def preview(ctx: Context, namespace: str, request: InstanceRequest, *, quick: bo
     completed, image = with_image(ctx, namespace, request)
     placement = preview_request(ctx, namespace, completed, image)
     closed_pools.require_open_for(ctx.configuration(), namespace, placement)
-    task = Task(kind=TaskKind.MAKE_ROOM, reason="no moves can help", params=MakeRoomParams(since=since).stored())
+    task = Task(
+        kind=TaskKind.MAKE_ROOM, reason="no moves can help", params=MakeRoomParams(since=since).stored(), by=UNKNOWN
+    )
     is_too_large = quick and frame.counter("used_instances").clip(0).sum() > QUICK_INSTANCES_MAX
     if is_too_large or not len(possible_targets(placement, frame)):
         return task
@@ -72,12 +75,12 @@ def preview(ctx: Context, namespace: str, request: InstanceRequest, *, quick: bo
 
 
 def create(
-    ctx: Context, namespace: str, request: InstanceRequest, retry_key: RetryKey | None = None, by: str = ""
+    ctx: Context, namespace: str, request: InstanceRequest, retry_key: RetryKey | None = None, *, by: Actor
 ) -> Created | Refusal:
     """Create an instance, with moves if it needs them. Raises Conflict while room is made for another one."""
 
     def make(keyed: Keyed | None) -> Created | Refusal:
-        new = prepare(ctx, namespace, *with_image(ctx, namespace, request), keyed)
+        new = prepare(ctx, namespace, *with_image(ctx, namespace, request), keyed, by=by)
         result = place_new(ctx, new)
         if not isinstance(result, Refusal):
             return result

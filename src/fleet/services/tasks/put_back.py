@@ -19,6 +19,7 @@ from typing import Final
 from fleet.ledger.nodes import drains, maintenance_nodes, node_names, node_registry
 from fleet.ledger.records.task_state import displaced_guests, rebalancing, tasks
 from fleet.ledger.records.task_state.displaced_guests import Note
+from fleet.model.access.actor import MAINTENANCE, UNKNOWN
 from fleet.model.errors import Conflict
 from fleet.model.nodes.node import NodeState
 from fleet.model.tasks.maintenance import IN_WAVE, MaintenanceState
@@ -62,7 +63,7 @@ def advance(ctx: Context) -> Task | None:
         moves=tuple(replace(move, position=position) for position, move in enumerate(moves)),
         details=RebalanceDetails(put_back=True).stored(),
         params=RebalanceParams(max_moves=0).stored(),
-        by=TaskKind.MAINTENANCE.value,
+        by=MAINTENANCE,
     )
     with suppress(Conflict):  # an operator has just started a rebalance
         db.unit(lambda conn: displaced_guests.begin_return(conn, task, notes))
@@ -173,7 +174,7 @@ def _foresee(ctx: Context, forecast: Forecast, guest: Displaced, destinations: S
     residents = {resident.uuid: resident for resident in drains.residents(ctx.database, node.node_id)} if node else {}
     if node is None or uuid not in residents:
         return []
-    task = _as_drain(Task(kind=TaskKind.DRAIN), node.name, destinations)
+    task = _as_drain(Task(kind=TaskKind.DRAIN, by=UNKNOWN), node.name, destinations)
     # As in a wave, no operator has seen a preview, so a move with a warning waits.
     moves = [
         replace(move, details=WaveMoveDetails(planned=None).stored())

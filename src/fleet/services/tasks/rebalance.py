@@ -17,8 +17,9 @@ from typing import Final
 
 from fleet.ledger.records import instances
 from fleet.ledger.records.task_state import rebalancing, tasks
+from fleet.model.access.actor import TIMER, Actor
 from fleet.model.lifecycle import InstanceState
-from fleet.model.tasks.task import TIMER, UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
+from fleet.model.tasks.task import UNSTARTED, Move, MoveState, Task, TaskKind, TaskState
 from fleet.model.tasks.task_params import BalanceDetails, PlannedMoveDetails, RebalanceDetails, RebalanceParams
 from fleet.placement.moves.layout import PlannedMove
 from fleet.placement.moves.loads import Loads
@@ -38,7 +39,7 @@ def preview(
     *,
     max_moves: int = MOVES_MAX,
     min_gain: float | None = None,
-    by: str = "",
+    by: Actor,
     moved: Collection[str] = (),
 ) -> Task:
     """`moved` are the uuids of instances that stay, even if REBALANCE_REST_SECONDS is 0."""
@@ -156,7 +157,7 @@ def _plan_again(ctx: Context, task: Task) -> bool:
     max_moves = RebalanceParams.of(task.params).max_moves
     if not task.moves or task.overdue or details.plans >= PLANS_MAX or len(moved) >= max_moves:
         return False
-    plan = preview(ctx, max_moves=max_moves - len(moved), min_gain=details.min_gain, moved=moved)
+    plan = preview(ctx, max_moves=max_moves - len(moved), min_gain=details.min_gain, moved=moved, by=task.by)
     if not plan.moves:
         return False
     number = details.plans + 1

@@ -9,9 +9,10 @@ import numpy as np
 from fleet.ledger.records.instance_queries import watches
 from fleet.ledger.records.instance_queries.watches import PlacedInstance
 from fleet.ledger.records.task_state import rebalancing, tasks
+from fleet.model.access.actor import TIMER
 from fleet.model.request import PlacementRequest
 from fleet.model.scheduling.neighbour_rules import NeighbourRules
-from fleet.model.tasks.task import TIMER, Move, Task, TaskKind
+from fleet.model.tasks.task import Move, Task, TaskKind
 from fleet.model.tasks.task_params import PlannedMoveDetails, RebalanceDetails
 from fleet.placement.fleet_columns import NodeIndex
 from fleet.placement.instances import InstanceRecord

@@ -14,7 +14,8 @@ from typing import Final
 from fleet.ledger.nodes import loads
 from fleet.ledger.records import events
 from fleet.ledger.records.task_state import rebalancing, tasks
-from fleet.model.tasks.task import TIMER, UNSTARTED, MoveState, Task, TaskKind
+from fleet.model.access.actor import FLEET, TIMER, Actor
+from fleet.model.tasks.task import UNSTARTED, MoveState, Task, TaskKind
 from fleet.model.tasks.task_params import RebalanceParams, ReliefDetails, Unrelieved
 from fleet.placement.moves.cpu_demand import Reading
 from fleet.placement.moves.layout import Layout, PlannedMove
@@ -46,7 +47,7 @@ def planner(ctx: Context, layout: Layout, readings: Mapping[str, Reading]) -> Re
 
 
 def preview(
-    ctx: Context, *, max_moves: int, rounds: int | None = None, by: str = "", without: Collection[str] = ()
+    ctx: Context, *, max_moves: int, rounds: int | None = None, by: Actor, without: Collection[str] = ()
 ) -> Task:
     """`rounds` limits the moves of each node. The nodes in `without` neither give up nor get a guest."""
     ctx.views.refresh()
@@ -151,4 +152,4 @@ class Timer:
             if event.message == NOT_RELIEVED and event.payload["reason"] == reason:
                 return
         payload = {"reason": reason, "detail": detail}
-        db.unit(lambda conn: events.record(conn, "node", node, NOT_RELIEVED, payload, "warning"))
+        db.unit(lambda conn: events.record(conn, "node", node, NOT_RELIEVED, payload, "warning", by=FLEET))

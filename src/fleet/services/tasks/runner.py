@@ -14,6 +14,7 @@ from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.control_plane.leases import LeaderLease, LeaseLost
 from fleet.ledger.records.task_state import tasks
 from fleet.ledger.records.task_state.tasks import TaskActivity
+from fleet.model.access.actor import is_routine
 from fleet.model.tasks.task import UNSTARTED, MoveState, Task, TaskKind, TaskState
 from fleet.services.base.context import Context
 from fleet.services.base.view_cache import THOROUGH_SECONDS
@@ -143,5 +144,5 @@ def _step_of(task: Task) -> Callable[[Context, Task], object]:
 
 def _is_unfinished_recovery(task: Task) -> bool:
     """An outage gets one automatic evacuation. If a deadline ended it, nothing would restart its waiting guests."""
-    is_automatic = task.kind is TaskKind.EVACUATE and not task.by
+    is_automatic = task.kind is TaskKind.EVACUATE and is_routine(task.by)
     return is_automatic and bool(task.having(MoveState.MOVING, *UNSTARTED) or steps.retries(task))

@@ -18,6 +18,7 @@ from fleet.ledger.records.operations import Ending
 from fleet.ledger.records.queue import migration
 from fleet.ledger.records.task_state import tasks
 from fleet.ledger.records.task_state.tasks import TaskChange
+from fleet.model.access.actor import Actor
 from fleet.model.base.stored_form import StoredForm
 from fleet.model.capacity.supply import totals_of
 from fleet.model.disks import DEFAULT_POOL, gb_by_pool
@@ -290,12 +291,12 @@ def _mean_copied_mb(ctx: Context, nodes: Iterable[NodeAbilities], destinations: 
     return copied_gb * 1024 / max(1, len(destinations))
 
 
-def finish(ctx: Context, task: Task, state: TaskState, reason: str = "", *, by: str | None = None) -> bool:
+def finish(ctx: Context, task: Task, state: TaskState, reason: str = "", *, ended_by: Actor | None = None) -> bool:
     """End a task. Moves under way continue. False: it has ended already, or another reconciler leads."""
-    if by is None:
+    if ended_by is None:
         ctx.fault("reconciler_before_task_end")
     write = drains.finish if task.kind is TaskKind.DRAIN else tasks.finish
-    has_ended = ctx.database.unit(lambda conn: write(conn, task, state, reason, by))
+    has_ended = ctx.database.unit(lambda conn: write(conn, task, state, reason, ended_by))
     if has_ended and task.kind is TaskKind.DRAIN:
         node = node_registry.get(ctx.database, task.node)
         if node is not None:
@@ -303,9 +304,9 @@ def finish(ctx: Context, task: Task, state: TaskState, reason: str = "", *, by: 
     return has_ended
 
 
-def cancel(ctx: Context, task_id: str, *, by: str = "") -> Task:
+def cancel(ctx: Context, task_id: str, *, by: Actor) -> Task:
     """End a task and cancel its migrations. This is safe to repeat."""
-    has_ended_it = finish(ctx, get(ctx, task_id), TaskState.CANCELLED, CANCELLED, by=by)
+    has_ended_it = finish(ctx, get(ctx, task_id), TaskState.CANCELLED, CANCELLED, ended_by=by)
     ctx.fault("api_after_task_cancel_commit")
     task = get(ctx, task_id)
     if not has_ended_it and task.state is not TaskState.CANCELLED and not task.having(MoveState.MOVING):

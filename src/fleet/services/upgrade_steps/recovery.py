@@ -1,18 +1,15 @@
 """How an upgraded fleet gets the recovery that a new fleet has by default."""
 
-from typing import Final
-
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import recovery_obstacles
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import UPGRADE
 from fleet.model.config.recovery_defaults import AUTOMATIC_KEYS
 from fleet.model.fencing.recovery_pace import FAST_NODES_MAX
 
-KEPT_BY: Final = "upgrade"  # the author of the values that the revision has stored
-
 
 def steps(db: Database) -> list[str]:
-    kept = {entry.key for entry in cluster_config.listing(db) if entry.is_set and entry.updated_by == KEPT_BY}
+    kept = {entry.key for entry in cluster_config.listing(db) if entry.is_set and entry.updated_by == UPGRADE}
     found = []
     automatic = [name for name in AUTOMATIC_KEYS if name in kept]
     if automatic:

@@ -7,6 +7,7 @@ from dataclasses import asdict, replace
 import pytest
 
 from fleet.ledger.records import images
+from fleet.model.access.actor import FLEET
 from fleet.model.base.units import MIB
 from fleet.model.disks import ROOT
 from fleet.model.domains.driver_errors import HypervisorError
@@ -39,7 +40,7 @@ def guest_in(rig, ceph, ceph_uris, pool):
     libvirt_rig.use_libvirt(rig, ceph_uris, shared=False, ceph=access, vms=RbdLocation("vms", "ceph"), bulk=bulk)
     rig.publish(storage_pools=POOLS)
     put_disk_image(rig.driver("n2"))
-    images.add(rig.db, replace(put_disk_image(rig.driver("n1")), arch="amd64"))
+    images.add(rig.db, replace(put_disk_image(rig.driver("n1")), arch="amd64"), by=FLEET)
     return running(rig, "n1", image="d", memory_mb=64, pool=pool)
 
 
@@ -73,7 +74,7 @@ def die_in_move(rig, host, uuid, pool, point):
 
     driver.move_disk = dying_move
     with pytest.raises(PowerCut):
-        rig.carry_out(move_disk(rig.context, uuid, None, ROOT, pool).operation_id)
+        rig.carry_out(move_disk(rig.context, uuid, None, ROOT, pool, by=FLEET).operation_id)
     assert rig.instance(uuid).disk_move.is_in_doubt
 
 

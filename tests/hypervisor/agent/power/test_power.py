@@ -15,6 +15,7 @@ import pytest
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import instances, operations
+from fleet.model.access.actor import FLEET
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.queue.connection import connect
 from fleet.queue.jobs import WakeUps
@@ -91,9 +92,9 @@ class Node:
 
     def ask(self, uuid: str, kind: OperationKind) -> None:
         if kind is DELETE:
-            delete_instance(self.ctx, uuid, None)
+            delete_instance(self.ctx, uuid, None, by=FLEET)
         else:
-            change_power(self.ctx, uuid, None, kind, force=kind is STOP)
+            change_power(self.ctx, uuid, None, kind, force=kind is STOP, by=FLEET)
 
     def kill(self, victim: str) -> None:
         [pid] = [pid for name, pid in self.host.pids().items() if name.startswith(victim)]

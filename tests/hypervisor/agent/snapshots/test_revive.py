@@ -6,6 +6,7 @@ from dataclasses import asdict, replace
 import pytest
 
 from fleet.ledger.records import images
+from fleet.model.access.actor import FLEET
 from fleet.model.base.units import MIB
 from fleet.model.storage.pool_setting import RbdLocation
 from fleet.model.storage.storage_pools import PoolSample
@@ -51,7 +52,7 @@ def test_lost_disk_comes_from_the_snapshot_and_the_other_keeps_its_newer_data(ri
     access = {**ceph.node_settings(), "CEPH_FLEET_ID": secrets.token_hex(4)}
     libvirt_rig.use_libvirt(rig, ceph_uris, shared=False, ceph=access, vms=RbdLocation("vms", "ceph"))
     rig.publish(storage_pools={"vms": asdict(RBD)})
-    images.add(rig.db, replace(put_disk_image(rig.driver("n1")), arch="amd64"))
+    images.add(rig.db, replace(put_disk_image(rig.driver("n1")), arch="amd64"), by=FLEET)
     data_disks = [{"name": "data", "size_gb": 1, "pool": data_pool}]
     uuid = running(rig, "n1", memory_mb=32, image="d", pool=root_pool, data_disks=data_disks)
     macs = domain_of(rig, uuid).macs
@@ -64,7 +65,7 @@ def test_lost_disk_comes_from_the_snapshot_and_the_other_keeps_its_newer_data(ri
     compare(rig, "n1")
     rig.publish(storage_pools={"vms": asdict(RBD)})
 
-    (revival,) = revive_guests(rig.context, Order())
+    (revival,) = revive_guests(rig.context, Order(by=FLEET))
     rig.work()
 
     assert follow(rig.db, revival).state == "restored", follow(rig.db, revival)

@@ -9,6 +9,7 @@ from fleet.hypervisor.libvirt.boot.firmware import read_variables, write_variabl
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.ledger import updates
 from fleet.ledger.records import images
+from fleet.model.access.actor import FLEET
 from fleet.model.image import Firmware, Image, ImageFile, ImageFormat
 from fleet.model.operations.operation import WorkResult
 from fleet.storage.formats.uefi.boot_entries import entry_for, with_entries
@@ -43,7 +44,7 @@ def installed_guest(rig, uris, packages, storage=None, **pools) -> str:
     use_libvirt(rig, uris, shared=storage is not None, **pools)
     rig.publish(storage=storage)
     image = Image(id="i", name="i", format=ImageFormat.RAW, arch="amd64", min_disk_gb=0, file=file)
-    images.add(rig.db, replace(image, firmware=Firmware.UEFI))
+    images.add(rig.db, replace(image, firmware=Firmware.UEFI), by=FLEET)
     uuid = running(rig, "n1", image="i", memory_mb=MEMORY_MB, disk_gb=1)
     rig.publish(storage=storage)
     finish(rig, power(rig, uuid, "stop", force=True))

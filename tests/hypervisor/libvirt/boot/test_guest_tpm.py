@@ -14,6 +14,7 @@ from fleet.hypervisor.libvirt.boot.tpm_lockout import MAX_TRIES, with_cut_forgiv
 from fleet.hypervisor.libvirt.boot.tpm_state import lockout_of
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.ledger.records import images
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.driver_errors import Fault, HypervisorError
 from fleet.model.image import Firmware
 from fleet.model.instances.update import InstanceUpdate
@@ -72,7 +73,7 @@ class Guest:
     @classmethod
     def create(cls, rig, **fields):
         """It is stopped, and its TPM has `SECRET`."""
-        images.add(rig.db, replace(cached_image(rig.folder), arch="amd64", firmware=Firmware.UEFI))
+        images.add(rig.db, replace(cached_image(rig.folder), arch="amd64", firmware=Firmware.UEFI), by=FLEET)
         guest = cls(rig, running(rig, "n1", image="i", memory_mb=96, virtual_hardware={"tpm": True}, **fields))
         guest.stop()
         guest.plant(SECRET)
@@ -110,7 +111,9 @@ class Guest:
         assert carry_on(self.rig, operation) is WorkResult.DONE, self.rig.operation(operation).error
 
     def start(self, **options):
-        self.finish(change_power(self.rig.context, self.uuid, None, OperationKind.START, **options).operation_id)
+        self.finish(
+            change_power(self.rig.context, self.uuid, None, OperationKind.START, by=FLEET, **options).operation_id
+        )
 
     def start_with_virsh_and_no_working_state(self):
         self.driver.tpm_files.remove(self.uuid)
@@ -130,10 +133,10 @@ class Guest:
         clean(self.rig, self.uuid)
 
     def switch(self, *, tpm):
-        update_instance(self.rig.context, self.uuid, None, InstanceUpdate(virtual_hardware={"tpm": tpm}))
+        update_instance(self.rig.context, self.uuid, None, InstanceUpdate(virtual_hardware={"tpm": tpm}), by=FLEET)
 
     def restore(self, snapshot):
-        self.finish(restore_instance(self.rig.context, self.uuid, None, snapshot.uuid).operation_id)
+        self.finish(restore_instance(self.rig.context, self.uuid, None, snapshot.uuid, by=FLEET).operation_id)
 
     def evacuate(self, **options):
         self.driver.stop(self.uuid, force=True)  # its host has died
@@ -157,7 +160,7 @@ def test_secret_of_a_running_guest_is_copied_and_outlasts_a_migration_and_a_slee
     on_folders(rig, uris, host_packages, "nfs")
     for name in NAMES:
         image = put_tiny(tiny_image, rig.folder / name)
-    images.add(rig.db, replace(image, arch="amd64", firmware=Firmware.UEFI))
+    images.add(rig.db, replace(image, arch="amd64", firmware=Firmware.UEFI), by=FLEET)
     guest = Guest(rig, running(rig, "n1", image="tiny", memory_mb=192, virtual_hardware={"tpm": True}))
     wait_until(lambda: b"FLEET-UP" in guest.driver.console(guest.uuid, 0, 2**20).content, seconds=240, what="the boot")
     copy = guest.volumes.folder / TPM_STATE
@@ -226,7 +229,7 @@ def test_stopped_guest_takes_its_state_along_with_copied_disks_also_while_the_tp
     assert guest.secret() == SECRET
     assert guest.working_state("n2") is None
 
-    guest.finish(delete_instance(rig.context, guest.uuid, None).operation_id)
+    guest.finish(delete_instance(rig.context, guest.uuid, None, by=FLEET).operation_id)
     assert guest.working_state("n1") is None
     assert not list(rig.folder.rglob(TPM_STATE))
 
@@ -327,7 +330,7 @@ def test_move_of_a_stopped_guest_makes_no_tpm(rig, uris, host_packages):
 
 def test_ledger_knows_of_a_later_tpm_before_the_guest_runs(rig, uris, host_packages, monkeypatch):
     on_folders(rig, uris, host_packages)
-    images.add(rig.db, replace(cached_image(rig.folder), arch="amd64", firmware=Firmware.UEFI))
+    images.add(rig.db, replace(cached_image(rig.folder), arch="amd64", firmware=Firmware.UEFI), by=FLEET)
     guest = Guest(rig, running(rig, "n1", image="i", memory_mb=96))
     guest.stop()
     guest.switch(tpm=True)
@@ -347,7 +350,7 @@ def test_ledger_knows_of_a_later_tpm_before_the_guest_runs(rig, uris, host_packa
 
 def test_tpm_of_an_operator_outlasts_a_start_and_can_become_fleets(rig, uris, host_packages):
     on_folders(rig, uris, host_packages)
-    images.add(rig.db, replace(cached_image(rig.folder), arch="amd64", firmware=Firmware.UEFI))
+    images.add(rig.db, replace(cached_image(rig.folder), arch="amd64", firmware=Firmware.UEFI), by=FLEET)
     guest = Guest(rig, running(rig, "n1", image="i", memory_mb=96))
     guest.stop()
     connection = import_libvirt()[0].open(guest.driver.uri)
@@ -478,7 +481,7 @@ def test_delete_leaves_alone_a_copy_that_another_node_may_use(rig, uris, host_pa
 
 def test_delete_of_a_guest_without_a_tpm_asks_for_no_state(rig, uris, host_packages, monkeypatch):
     on_folders(rig, uris, host_packages)
-    images.add(rig.db, replace(cached_image(rig.folder), arch="amd64"))
+    images.add(rig.db, replace(cached_image(rig.folder), arch="amd64"), by=FLEET)
     guest = Guest(rig, running(rig, "n1", image="i", memory_mb=96))
     asked = []
     monkeypatch.setattr(guest.driver._tpm, "remove_rest", asked.append)

@@ -11,6 +11,7 @@ import pytest
 from fleet.hypervisor.libvirt.boot.firmware import VARIABLES, read_variables
 from fleet.hypervisor.libvirt.connection import import_libvirt
 from fleet.ledger.records import images
+from fleet.model.access.actor import FLEET
 from fleet.model.image import Firmware
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operations.operation import WorkResult
@@ -41,7 +42,7 @@ def uefi_guest(rig: Outage, uris: dict[str, str], packages: Path, storage: str |
         put_firmware(packages, rig.folder / name)
     use_libvirt(rig, uris, shared=storage is not None)
     rig.publish(storage=storage)
-    images.add(rig.db, replace(cached_image(rig.folder), arch="amd64", firmware=Firmware.UEFI))
+    images.add(rig.db, replace(cached_image(rig.folder), arch="amd64", firmware=Firmware.UEFI), by=FLEET)
     uuid = running(rig, "n1", image="i", memory_mb=96)
     rig.publish(storage=storage)
     return uuid
@@ -56,7 +57,7 @@ def domain_of(rig: Outage, uris: dict[str, str], uuid: str) -> Any:
 
 
 def power(rig: Outage, uuid: str, kind: OperationKind) -> None:
-    accepted = change_power(rig.context, uuid, None, kind, force=kind is OperationKind.STOP)
+    accepted = change_power(rig.context, uuid, None, kind, force=kind is OperationKind.STOP, by=FLEET)
     assert carry_on(rig, accepted.operation_id) is WorkResult.DONE
 
 
@@ -122,7 +123,7 @@ def test_shared_variables_survive_migration_and_evacuation_until_delete(rig, uri
 
     assert (rig.states("n1"), rig.states("n2")) == ({"i": "running"}, {})
     assert b"of this guest" in read_variables(folder)
-    assert carry_on(rig, delete_instance(rig.context, uuid, None).operation_id) is WorkResult.DONE
+    assert carry_on(rig, delete_instance(rig.context, uuid, None, by=FLEET).operation_id) is WorkResult.DONE
     assert not folder.exists()
 
 
@@ -135,7 +136,7 @@ def test_variables_follow_a_root_disk_in_a_shared_pool(rig, uris, host_packages,
     pool = PoolSample(storage="nfs-2", total_gb=100, foreign_gb=0)
     metrics = {"storage": storage, "storage_pools": {"fast": asdict(pool)}}
     rig.publish(**metrics)
-    images.add(rig.db, replace(cached_image(rig.folder), arch="amd64", firmware=Firmware.UEFI))
+    images.add(rig.db, replace(cached_image(rig.folder), arch="amd64", firmware=Firmware.UEFI), by=FLEET)
     created = rig.create(image="i", memory_mb=96, disk_gb=1, pool="fast", placement={"node": "n1"})
     assert carry_on(rig, created.operation_id) is WorkResult.DONE
     uuid = created.uuid
@@ -155,5 +156,5 @@ def test_variables_follow_a_root_disk_in_a_shared_pool(rig, uris, host_packages,
     assert str(folder / VARIABLES) in domain_of(rig, uris, uuid).XMLDesc(0)
     assert b"of this guest" in read_variables(folder)
     assert (folder / "disk.qcow2").stat().st_ino == inode
-    assert carry_on(rig, delete_instance(rig.context, uuid, None).operation_id) is WorkResult.DONE
+    assert carry_on(rig, delete_instance(rig.context, uuid, None, by=FLEET).operation_id) is WorkResult.DONE
     assert not list(rig.folder.rglob(f"{uuid}*"))

@@ -10,6 +10,7 @@ import pytest
 
 from fleet.hypervisor.libvirt import adoption
 from fleet.hypervisor.libvirt.connection import import_libvirt
+from fleet.model.access.actor import FLEET
 from fleet.model.disks import ROOT
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.operations.operation import WorkResult
@@ -208,7 +209,7 @@ def test_disk_that_a_repair_drops_outlasts_its_instance(rig, uris):
 
     domain_repairs.correct_size(rig.context, domain_audit.audit(rig.context).false_size(uuid, None), "ann")
     assert domain_audit.audit(rig.context).differences == []
-    assert rig.carry_out(delete_instance(rig.context, uuid, None).operation_id) is WorkResult.DONE
+    assert rig.carry_out(delete_instance(rig.context, uuid, None, by=FLEET).operation_id) is WorkResult.DONE
 
     leftover = only_leftover(rig)
     assert (leftover.origin, Path(leftover.path, file.name).stat().st_ino) == ("dropped_disk", inode)

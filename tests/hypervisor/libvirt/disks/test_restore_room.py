@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from fleet.model.access.actor import FLEET
 from fleet.model.base.units import MIB
 from fleet.model.operations.operation import WorkResult
 from fleet.services.operations.snapshots.restore import restore_instance
@@ -29,7 +30,7 @@ def test_restore_without_room_for_the_unpacked_disk_downloads_nothing(rig, uris,
     with (rig.driver("n1").folder / created.uuid / "disk.raw").open("r+b") as disk:
         disk.write(b"data" * 4 * MIB)
     assert taken(rig, created.uuid, "good").size_bytes < MIB
-    restoring = restore_instance(rig.context, created.uuid, None, "good").operation_id
+    restoring = restore_instance(rig.context, created.uuid, None, "good", by=FLEET).operation_id
     monkeypatch.setattr(shutil, "disk_usage", lambda _folder: SimpleNamespace(free=10 * MIB))
     monkeypatch.delattr(IncomingDisk, "blocks")
 

@@ -30,6 +30,7 @@ from fleet.measure import MachineGpus, Paths, Reservations, SimulatedFleet, This
 from fleet.measure.facts import GpuReading
 from fleet.measure.gpus import READ_SECONDS
 from fleet.measure.hardware.meter import HardwareMeter, ThisHardware
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import Domain, DomainState
 from fleet.model.domains.domain_spec import DomainSpec
 from fleet.model.domains.driver_errors import Fault, HypervisorError
@@ -109,7 +110,7 @@ class RealRig:
 
 @pytest.fixture
 def rig(db: Database, tmp_path: Path) -> RealRig:
-    node_registry.register(db, NodeIn(name="n1", declared={"backend": "simulated"}))
+    node_registry.register(db, NodeIn(name="n1", declared={"backend": "simulated"}), by=FLEET)
     return RealRig(db, tmp_path)
 
 
@@ -135,13 +136,13 @@ def test_silent_worker_and_its_return_are_published_at_the_next_poll(rig: RealRi
 
 def test_node_follows_the_pace_from_its_next_sample(rig: RealRig) -> None:
     rig.after(0)
-    store(rig.db, "RECOVERY_PACE", "fast")
+    store(rig.db, "RECOVERY_PACE", "fast", by=FLEET)
     rig.after(PUBLISH_SECONDS)
     assert [second for second in range(1, 16) if rig.after(1)] == [5, 10, 15]
     fleet_setup.execute(rig.db, "UPDATE scheduler_node_capacity SET sample_at = sample_at - 60000000")
     assert mark_missing(rig.db, 120, is_fast=True) == ["n1"]
 
-    store(rig.db, "RECOVERY_PACE", "normal")
+    store(rig.db, "RECOVERY_PACE", "normal", by=FLEET)
     assert [second for second in range(1, 66) if rig.after(1)] == [5, 65]
 
 
@@ -159,7 +160,7 @@ def test_changed_counts_apply_with_the_next_sample_and_an_invalid_file_keeps_the
 
 
 def test_periodic_sample_takes_five_round_trips(maria: Database, tmp_path: Path, injector: Injector) -> None:
-    node_registry.register(maria, NodeIn(name="n1", declared={"backend": "simulated"}))
+    node_registry.register(maria, NodeIn(name="n1", declared={"backend": "simulated"}), by=FLEET)
     rig = RealRig(maria, tmp_path)
     rig.driver.create(SPEC)
     known = [replace(domain, rss_kb=70_000) for domain in rig.driver.domains()]
@@ -192,7 +193,7 @@ def test_outage_that_ends_before_the_sample_is_stale_leaves_no_gap(rig: RealRig,
 def test_node_is_published_under_its_new_id(rig: RealRig) -> None:
     rig.after(0)
     fleet_setup.execute(rig.db, "UPDATE nodes SET name = 'former' WHERE name = 'n1'")
-    node_registry.register(rig.db, NodeIn(name="n1", declared={"backend": "simulated"}))
+    node_registry.register(rig.db, NodeIn(name="n1", declared={"backend": "simulated"}), by=FLEET)
 
     assert [rig.after(PUBLISH_SECONDS), rig.after(1)] == [0, 1]
     assert rig.node.state is NodeState.ACTIVE
@@ -258,7 +259,7 @@ def test_failed_write_probe_sets_error_and_three_good_probes_recover(rig: RealRi
 def test_unregistered_node_is_published_once_registered(db: Database, tmp_path: Path) -> None:
     rig = RealRig(db, tmp_path)
     assert rig.after(0) == 0
-    node_registry.register(db, NodeIn(name="n1", declared={"backend": "simulated"}))
+    node_registry.register(db, NodeIn(name="n1", declared={"backend": "simulated"}), by=FLEET)
 
     assert sum(rig.after(1) for _ in range(int(POLL_SECONDS) + 1)) == 1
 
@@ -269,7 +270,7 @@ def test_simulated_nodes_are_published_all_at_once_and_later_spread(db: Database
     )
     drivers = simulated_drivers(load_settings(None, {"FLEET_INSTANCES_PATH": str(tmp_path)}), described)
     for node in described[:10]:
-        node_registry.register(db, NodeIn(name=node.name, declared={"backend": "simulated"}))
+        node_registry.register(db, NodeIn(name=node.name, declared={"backend": "simulated"}), by=FLEET)
     clock = Clock()
     measurer = SimulatedNodes(SimulatedFleet(described, lambda node: drivers(node.name)), drivers)
     resources = Resources(NodeScope(db), measurer, monotonic=clock)
@@ -308,7 +309,7 @@ def test_node_with_over_twenty_waiting_operations_is_shed(db: Database, tmp_path
     described = nodes_from([{"name": name, "cpu_threads": 8, "memory_mb": 16384, "disk_gb": 500} for name in "abc"])
     drivers = simulated_drivers(load_settings(None, {"FLEET_INSTANCES_PATH": str(tmp_path)}), described)
     for node in described:
-        node_registry.register(db, NodeIn(name=node.name, declared={"backend": "simulated"}))
+        node_registry.register(db, NodeIn(name=node.name, declared={"backend": "simulated"}), by=FLEET)
     measurer = SimulatedNodes(SimulatedFleet(described, lambda node: drivers(node.name)), drivers)
     a_queue(db, "a", 21)
     a_queue(db, "b", 20)
@@ -367,7 +368,7 @@ def units_of(db: Database) -> list[tuple[str, str, bool]]:
 
 
 def test_gpus_that_change_are_published_within_one_reading(db: Database, tmp_path: Path) -> None:
-    node_registry.register(db, NodeIn(name="n1", declared={"backend": "simulated"}))
+    node_registry.register(db, NodeIn(name="n1", declared={"backend": "simulated"}), by=FLEET)
     driver = GpuDriver("GPU-1", "GPU-2")
     rig = RealRig(db, tmp_path, driver)
     rig.after(0)
@@ -384,7 +385,7 @@ def test_gpus_that_change_are_published_within_one_reading(db: Database, tmp_pat
 
 
 def test_gpu_driver_failure_keeps_known_gpus_and_is_reported(db: Database, tmp_path: Path) -> None:
-    node_registry.register(db, NodeIn(name="n1", declared={"backend": "simulated"}))
+    node_registry.register(db, NodeIn(name="n1", declared={"backend": "simulated"}), by=FLEET)
     driver = GpuDriver("GPU-1")
     rig = RealRig(db, tmp_path, driver)
     rig.after(0)
@@ -443,7 +444,7 @@ def test_each_sample_reads_the_certificates_again(rig: RealRig, tmp_path: Path) 
 
 
 def test_contradiction_is_logged_once_and_counted(db: Database, tmp_path: Path) -> None:
-    node_registry.register(db, NodeIn(name="n1", declared={"backend": "simulated"}))
+    node_registry.register(db, NodeIn(name="n1", declared={"backend": "simulated"}), by=FLEET)
     file = tmp_path / "gpus.yml"
     file.write_text("gpus: [{uuid: GPU-1}]")
     rig = RealRig(db, tmp_path, GpuDriver("GPU-1", "GPU-2"), file)

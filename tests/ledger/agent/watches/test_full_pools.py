@@ -9,6 +9,7 @@ from fleet.agent.node.guests import GuestWatcher
 from fleet.agent.watches.full_pools import RETRY_SECONDS
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.nodes import blocks
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import DomainState, PauseReason
 from fleet.services.operations.moves.migration_requests import migrate_instance
 from tests.support.rigs.block_setup import BlockSite
@@ -62,7 +63,7 @@ def test_pause_on_purpose_stays(guest):
 def test_guest_that_may_run_elsewhere_stays_paused(guest, obstacle):
     def interfere(_uuid):
         if obstacle == "migration":
-            migrate_instance(site.ctx, site.instance(), "b")
+            migrate_instance(site.ctx, site.instance(), "b", by=FLEET)
         elif obstacle == "missing node":
             site.freeze("a")
         elif obstacle == "evacuation":

@@ -10,6 +10,7 @@ from fleet.api.shakenfist import deletes, waiting
 from fleet.ledger.plan import Plan
 from fleet.ledger.records import operations
 from fleet.ledger.records.operations import Ending
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import OperationState
 from fleet.services.access.authentication import Caller
@@ -26,7 +27,7 @@ def test_delete_behind_a_copy_shows_its_wait_and_reports_its_failure(db, monkeyp
     ctx = placement_setup.context(db)
     placement_setup.node(db, ctx, "a")
     source = running(ctx, {})
-    fork(ctx, source.uuid, body())
+    fork(ctx, source.uuid, body(), by=FLEET)
     monkeypatch.setattr(deletes, "why_not_as_sent", lambda *_: None)
 
     with monkeypatch.context() as impatient:

@@ -13,6 +13,7 @@ from fleet.ledger.nodes import node_registry, recovery_obstacles
 from fleet.ledger.records import instances, operations
 from fleet.ledger.records.control_plane import cluster_config, summaries
 from fleet.ledger.records.control_plane.summaries import Subject
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.present_virtual_hardware import features_of_guest
 from fleet.model.lifecycle import OperationState
 from fleet.services.base.calls import NodeScope
@@ -101,7 +102,7 @@ def test_migration_that_0_1_0_has_cancelled_stays_cancelled(db: Database, uuid: 
 
 
 def test_release_of_a_worker_is_no_obstacle_to_a_recovery(db: Database) -> None:
-    cluster_config.store(db, "AUTO_EVACUATE", "true")
+    cluster_config.store(db, "AUTO_EVACUATE", "true", by=FLEET)
     refusals = {"a": ["old_worker", ""], "b": ["manual", ""]}
     db.unit(lambda conn: summaries.store(conn, Subject.RECOVERY_OBSTACLES, refusals))
 

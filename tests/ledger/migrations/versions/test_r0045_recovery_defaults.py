@@ -8,6 +8,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.migrations.versions import r0045_recovery_defaults
 from fleet.ledger.records.control_plane import cluster_config, summaries
 from fleet.ledger.records.control_plane.summaries import Subject
+from fleet.model.access.actor import FLEET
 from fleet.model.config.recovery_defaults import RecoveryBasis
 from fleet.services.upgrade_steps import recovery
 from tests.support.ledger.fleet_setup import rows
@@ -57,8 +58,8 @@ def test_control_hosts_are_fenced_only_where_they_were(
     existing: Database, forecast: dict[str, list[str]] | None, fences_control_hosts: bool
 ) -> None:
     for name in ("AUTO_EVACUATE", "AUTO_RETURN", "AUTO_LEAVE_BROKEN_HOST"):
-        cluster_config.store(existing, name, "true")
-    cluster_config.store(existing, "RECOVERY_PACE", "fast")
+        cluster_config.store(existing, name, "true", by=FLEET)
+    cluster_config.store(existing, "RECOVERY_PACE", "fast", by=FLEET)
     if forecast is not None:
         existing.unit(lambda conn: summaries.store(conn, Subject.RECOVERY_OBSTACLES, forecast))
 

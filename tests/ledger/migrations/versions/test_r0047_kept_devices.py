@@ -9,6 +9,7 @@ from fleet.ledger.migrations.versions import r0047_kept_devices
 from fleet.ledger.nodes import samples
 from fleet.ledger.records import events
 from fleet.ledger.records.access import namespaces
+from fleet.model.access.actor import FLEET
 from fleet.model.hardware.hardware import DeviceGroup, HardwareOffer, PciDevice
 from fleet.model.nodes.sample import SampleIn
 from fleet.model.request import InstanceRequest
@@ -40,7 +41,7 @@ def forget_marks(db: Database) -> None:
 def create(db: Database, namespace: str, hardware: dict) -> str:
     """Like release 0.5.0, leave no mark."""
     body = {"cpus": 1, "memory_mb": 64, "placement": {"node": "n1"}, **hardware}
-    created = create_instance(placement_setup.context(db), namespace, InstanceRequest.model_validate(body))
+    created = create_instance(placement_setup.context(db), namespace, InstanceRequest.model_validate(body), by=FLEET)
     assert isinstance(created, Created), created
     forget_marks(db)
     return created.uuid
@@ -89,7 +90,7 @@ def test_resize_that_gave_a_device_up_counts_as_a_use(db: Database) -> None:
     add_node(db, disks=2)
     uuid = create(db, "shop", {})
     payload = {"custom_resources": {}, "devices_given_up": ["nvme"]}
-    db.unit(lambda conn: events.record(conn, "instance", uuid, "instance resize requested", payload))
+    db.unit(lambda conn: events.record(conn, "instance", uuid, "instance resize requested", payload, by=FLEET))
 
     assert upgraded_marks(db) == ["shop", "shop"]
 
@@ -106,6 +107,6 @@ def test_without_the_first_events_only_known_users_decide(db: Database) -> None:
 def test_users_before_a_restore_may_not_be_the_last(db: Database) -> None:
     add_node(db, disks=1, card_groups="0")
     use_once(db, "shop", DISK | GPU)
-    db.unit(lambda conn: events.record(conn, "cluster", "cluster", "database restored", {}))
+    db.unit(lambda conn: events.record(conn, "cluster", "cluster", "database restored", {}, by=FLEET))
 
     assert upgraded_marks(db) == ["?", "?"]

@@ -13,6 +13,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import namespace_keys, namespaces
 from fleet.ledger.records.access.namespace_keys import Credential, KeySecret, KeyView
 from fleet.ledger.records.control_plane import leases
+from fleet.model.access.actor import FLEET
 from fleet.model.base.timestamps import iso
 from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.errors import Conflict
@@ -149,7 +150,7 @@ def test_overlapping_grace_is_refused_and_zero_grace_ends_old_secrets(db: Databa
 def test_unknown_key_is_not_rotated(db: Database) -> None:
     assert rotate(db, name="absent") is None
     make(db)
-    namespaces.delete(db, "tenant")
+    namespaces.delete(db, "tenant", by=FLEET)
     assert rotate(db) is None
 
 
@@ -252,7 +253,7 @@ def test_one_of_two_concurrently_deleted_keys_remains(maria: Database) -> None:
 def test_key_expires_no_later_than_its_bound(db: Database, lifetime_us: int | None) -> None:
     end = make(db, seconds=3000).expires_at_us
 
-    made = namespace_keys.create_key(db, "tenant", "child", KeySecret("hash", lifetime_us, not_after_us=end))
+    made = namespace_keys.create_key(db, "tenant", "child", KeySecret("hash", lifetime_us, not_after_us=end), by=FLEET)
 
     assert made.expires_at_us == end
 
@@ -260,6 +261,6 @@ def test_key_expires_no_later_than_its_bound(db: Database, lifetime_us: int | No
 def test_tombstone_keeps_hash_of_deleted_key(db: Database) -> None:
     make(db)
 
-    namespace_keys.delete_key(db, "tenant", "k", tombstone=True)
+    namespace_keys.delete_key(db, "tenant", "k", tombstone=True, by=FLEET)
 
     assert namespace_keys.tombstones(db) == ["hash of k"]

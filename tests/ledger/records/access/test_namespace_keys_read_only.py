@@ -5,6 +5,7 @@ import pytest
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import namespace_keys, namespaces
 from fleet.ledger.records.access.namespace_keys import KeySecret
+from fleet.model.access.actor import FLEET
 from fleet.model.access.rights import OWNER, VIEWER
 from fleet.model.errors import Conflict
 from tests.support.ledger.fleet_setup import execute, rows
@@ -12,12 +13,12 @@ from tests.support.ledger.fleet_setup import execute, rows
 
 @pytest.fixture(autouse=True)
 def _tenant(db: Database) -> None:
-    namespaces.create(db, "tenant")
+    namespaces.create(db, "tenant", by=FLEET)
 
 
 def make(db: Database, name: str, *, read_only: bool) -> None:
     rights = VIEWER if read_only else OWNER
-    assert namespace_keys.create_key(db, "tenant", name, KeySecret(f"hash of {name}"), rights=rights)
+    assert namespace_keys.create_key(db, "tenant", name, KeySecret(f"hash of {name}"), rights=rights, by=FLEET)
 
 
 def listed(db: Database, limit: int = 10, after: str = "") -> list[tuple[str, bool]]:
@@ -49,16 +50,16 @@ def test_read_only_key_is_not_the_last_one(db: Database) -> None:
     make(db, "writer", read_only=False)
 
     with pytest.raises(Conflict, match="key writer is the last usable one"):
-        namespace_keys.delete_key(db, "tenant", "writer", keep_one=True)
+        namespace_keys.delete_key(db, "tenant", "writer", keep_one=True, by=FLEET)
     execute(db, "UPDATE namespace_keys SET expires_at = 1 WHERE name = 'writer'")
 
-    assert namespace_keys.delete_key(db, "tenant", "reader", keep_one=True)
+    assert namespace_keys.delete_key(db, "tenant", "reader", keep_one=True, by=FLEET)
 
 
 def test_rotation_gives_neither_secret_more_rights(db: Database) -> None:
     make(db, "k", read_only=True)
 
-    namespace_keys.rotate_key(db, "tenant", "k", KeySecret("new"), grace_us=60_000_000, same_lifetime=False)
+    namespace_keys.rotate_key(db, "tenant", "k", KeySecret("new"), grace_us=60_000_000, same_lifetime=False, by=FLEET)
 
     assert [credential.rights for credential in namespace_keys.credentials(db, "tenant", "k")] == [VIEWER, VIEWER]
 
@@ -70,5 +71,5 @@ def test_read_only_keys_are_removed_after_their_expiry_and_with_their_namespace(
 
     assert db.unit(lambda conn: namespace_keys.forget_expired_keys(conn, {"age_us": 0, "batch": 10})) == 1
     assert listed(db) == [("valid", True)]
-    assert namespaces.delete(db, "tenant")
+    assert namespaces.delete(db, "tenant", by=FLEET)
     assert rows(db, "SELECT name FROM namespace_keys") == []

@@ -12,6 +12,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_rows, samples
 from fleet.ledger.records import events
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from fleet.model.config.config_value import ConfigError
 from fleet.model.nodes.sample import SampleIn
 from fleet.services.base.configuration import Configuration
@@ -127,7 +128,7 @@ def naively(db: Database, pause: race_runner.Pause, value: str) -> None:
         cluster_config.LOCK.run(conn, name=KEY)
         cluster_config.STORE.run(conn, name=KEY, value=value, by="")
         payload = {"key": KEY, "old": old, "new": value}
-        events.record(conn, "cluster", "config", cluster_config.CHANGED, payload)
+        events.record(conn, "cluster", "config", cluster_config.CHANGED, payload, by=FLEET)
 
     db.unit(work)
 
@@ -173,12 +174,12 @@ def test_new_ratio_changes_limits_and_totals_at_once(db, key, dimension):
     node_id = fleet_setup.node(db, cpus=4)
     before, column = fleet_setup.row(db, node_id), f"limit_{dimension}"
 
-    cluster_config.store(db, key, "2")
+    cluster_config.store(db, key, "2", by=FLEET)
     after = fleet_setup.row(db, node_id)
     assert after[column] == fleet_setup.cluster(db)[f"total_{dimension}"] == 2 * before[column]
     assert {name for name in before if before[name] != after[name]} <= {column, "generation", "updated_at"}
 
-    default = float(cluster_config.reset(db, key).value)
+    default = float(cluster_config.reset(db, key, by=FLEET).value)
     assert fleet_setup.row(db, node_id)[column] == default * before[column]
     fleet_setup.assert_exact(db)
 
@@ -190,7 +191,7 @@ def test_locked_node_does_not_block_new_ratio_on_other_nodes(maria, monkeypatch)
     maria.close()
     with open_transaction(maria) as conn:
         node_rows.lock(conn, nodes[0])
-        cluster_config.store(maria, "CPU_OVERCOMMIT_RATIO", "unlimited")
+        cluster_config.store(maria, "CPU_OVERCOMMIT_RATIO", "unlimited", by=FLEET)
     maria.close()
 
     assert [fleet_setup.row(maria, node_id)["limit_cpus"] for node_id in nodes] == [4, None]
@@ -201,6 +202,6 @@ def test_new_ratio_uses_callers_reservations_for_node_without_any(db):
     node_id = fleet_setup.register(db, "old")
     samples.publish(db, [SampleIn("old", {"is_hypervisor": True, "cpu_threads": 16})], fleet_setup.PLAIN)
 
-    cluster_config.store(db, "CPU_OVERCOMMIT_RATIO", "2", reservations={"node_cpu_reservation_threads": 6})
+    cluster_config.store(db, "CPU_OVERCOMMIT_RATIO", "2", reservations={"node_cpu_reservation_threads": 6}, by=FLEET)
 
     assert fleet_setup.row(db, node_id)["limit_cpus"] == 20

@@ -8,6 +8,7 @@ import pytest
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.records import operations
 from fleet.ledger.records.queue import forks, queue_order
+from fleet.model.access.actor import FLEET
 from fleet.model.lifecycle import OperationKind, OperationState
 from fleet.services.operations.deletion.delete import delete_instance
 from fleet.services.operations.power.power import change_power
@@ -57,9 +58,9 @@ def next_moment(request, db, guest):
 
 
 def test_start_stays_behind_its_stop(db, guest):
-    stop = change_power(guest.ctx, guest.uuid, None, OperationKind.STOP)
+    stop = change_power(guest.ctx, guest.uuid, None, OperationKind.STOP, by=FLEET)
     with time_travel.ago(db, 30):
-        start = change_power(guest.ctx, guest.uuid, None, OperationKind.START)
+        start = change_power(guest.ctx, guest.uuid, None, OperationKind.START, by=FLEET)
 
     assert guest.queue() == [stop.operation_id, start.operation_id]
 
@@ -70,7 +71,7 @@ def test_each_operation_joins_the_end(guest, next_moment):
     with next_moment():
         restore = guest.request(OperationKind.RESTORE, known=[snapshot])
     with next_moment():
-        delete = delete_instance(guest.ctx, guest.uuid, None).operation_id
+        delete = delete_instance(guest.ctx, guest.uuid, None, by=FLEET).operation_id
 
     assert guest.queue() == [snapshot, restore, delete]
 
@@ -151,7 +152,7 @@ def test_moves_and_removals_follow_those_that_have_ended(db, guest, next_moment)
             requested.append(guest.request(kind))
             guest.end(requested[-1], OperationState.FAILED)
     with next_moment():
-        requested.append(delete_instance(guest.ctx, guest.uuid, None).operation_id)
+        requested.append(delete_instance(guest.ctx, guest.uuid, None, by=FLEET).operation_id)
 
     history = operations.listing(db, 10, instance=guest.uuid)
 

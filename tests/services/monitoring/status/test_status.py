@@ -17,6 +17,7 @@ from fleet.ledger.db import replication
 from fleet.ledger.nodes import node_registry, recovery_obstacles, samples
 from fleet.ledger.records.access import expiries
 from fleet.ledger.records.control_plane import cluster_config, conditions, reconcilers
+from fleet.model.access.actor import FLEET
 from fleet.model.conditions.condition import Condition, ConditionKind, Severity
 from fleet.model.conditions.notification import Tracked
 from fleet.model.config.cluster_config import ClusterConfig
@@ -187,11 +188,11 @@ def test_each_no_is_a_condition_at_once_and_in_the_words_of_its_check(db, ctx, m
 
 
 def test_fencing_follows_a_cordon_before_the_next_forecast(db, ctx):
-    samples.set_scheduling(db, "a", "cordoned")
+    samples.set_scheduling(db, "a", "cordoned", by=FLEET)
     assert "a: the node is cordoned" in problems(ctx)["fencing"]
 
     forecast(db, a=FenceReason.CORDONED)
-    samples.set_scheduling(db, "a", "enabled")
+    samples.set_scheduling(db, "a", "enabled", by=FLEET)
     assert "cordon" not in problems(ctx)["fencing"]
 
 
@@ -207,7 +208,7 @@ def test_namesakes_are_listed_with_their_ids(db, ctx):
 
 
 def test_no_has_its_next_step_and_exit_code_in_every_format(db, command):
-    samples.set_scheduling(db, "a", "cordoned")
+    samples.set_scheduling(db, "a", "cordoned", by=FLEET)
     forecast(db, a=FenceReason.CORDONED)
 
     for options in ([], ["--json"], ["--csv"], ["--simple"]):
@@ -280,7 +281,7 @@ def test_cause_fails_only_its_own_line(db, ctx, change, subject, text):
 
 def test_fencing_is_no_once_the_hourly_limit_is_reached(db, ctx):
     fenced = """INSERT INTO fencings (id, node, action, state, requested_by, reason, created_at)
-        VALUES (:node, :node, 'off', 'done', '', '', {now})"""
+        VALUES (:node, :node, 'off', 'done', 'recovery', '', {now})"""
     execute(db, fenced, node="b")
     assert problems(ctx) == {}
 
@@ -321,7 +322,7 @@ def test_obstacle_of_an_empty_node_matters_only_for_unknown_guests(db, ctx):
 
 
 def test_storage_and_room_are_judged_without_automatic_recovery(db, ctx):
-    cluster_config.store(db, "AUTO_EVACUATE", "false")
+    cluster_config.store(db, "AUTO_EVACUATE", "false", by=FLEET)
     placement_setup.node(db, ctx, "d", cpus=20)
     running(placement_setup.process(db), {"name": "big", "cpus": 20, "placement": {"node": "d"}})
 

@@ -7,6 +7,7 @@ import pytest
 from fleet.agent.node.guests import GuestWatcher
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.networks import changes
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import DomainState, PauseReason, StopCause
 from fleet.model.lifecycle import OperationKind
 from fleet.model.networks.interfaces import interfaces_of
@@ -81,11 +82,11 @@ def web(site, boots):
 
 
 def replace_server(site):
-    changes.update(site.db, "prod", {"dns": list(NEW)})
+    changes.update(site.db, "prod", {"dns": list(NEW)}, by=FLEET)
 
 
 def power(site, uuid, kind, *, force=False):
-    site.carry_out(change_power(site.context, uuid, None, OperationKind(kind), force=force).operation_id)
+    site.carry_out(change_power(site.context, uuid, None, OperationKind(kind), force=force, by=FLEET).operation_id)
 
 
 def halt(site, state, **fields):
@@ -102,7 +103,7 @@ def evacuation(site, uuid):
 
 
 def resize_and_reboot(site, uuid):
-    resize_instance(site.context, uuid, {"memory_mb": 1024})
+    resize_instance(site.context, uuid, {"memory_mb": 1024}, by=FLEET)
     site.work()
     power(site, uuid, "reboot")
 
@@ -120,7 +121,7 @@ def start_after_restart_of_host(site, uuid):
 
 
 def resize_after_restart_of_host(site, uuid):
-    resize_instance(site.context, uuid, {"disk_gb": 2})
+    resize_instance(site.context, uuid, {"disk_gb": 2}, by=FLEET)
     halt(site, DomainState.SHUT_OFF, stopped_by=StopCause.HOST)
     site.work()
 
@@ -133,7 +134,7 @@ def start_after_panic(site, uuid):
 
 def start_after_migration(site, uuid):
     power(site, uuid, "stop")
-    carry_on(site, migrate_instance(site.context, site.instance(uuid), "n2").operation_id)
+    carry_on(site, migrate_instance(site.context, site.instance(uuid), "n2", by=FLEET).operation_id)
     site.work()
     power(site, uuid, "start")
 
@@ -141,7 +142,7 @@ def start_after_migration(site, uuid):
 def rescue(site, uuid):
     rescue_image(site.db)
     power(site, uuid, "stop")
-    site.carry_out(rescue_instance(site.context, uuid, None, "tools").operation_id)
+    site.carry_out(rescue_instance(site.context, uuid, None, "tools", by=FLEET).operation_id)
 
 
 @pytest.mark.parametrize(
@@ -167,7 +168,7 @@ def test_guest_boots_with_the_present_server(site, web, boots, boot):
 
 def test_create_and_fork_get_a_server_that_has_changed_since_their_request(site, web, boots):
     site.create("db", networks=["prod"])
-    fork(site.context, web, fork_request(site.instance(web), "copy"))
+    fork(site.context, web, fork_request(site.instance(web), "copy"), by=FLEET)
     replace_server(site)
 
     site.work()
@@ -177,7 +178,7 @@ def test_create_and_fork_get_a_server_that_has_changed_since_their_request(site,
 
 def test_guest_that_does_not_boot_keeps_its_server(site, web, boots):
     replace_server(site)
-    resize_instance(site.context, web, {"disk_gb": 2})
+    resize_instance(site.context, web, {"disk_gb": 2}, by=FLEET)
     site.work()
     halt(site, DomainState.PAUSED, paused_by=PauseReason.USER)
     watch(site)

@@ -7,6 +7,7 @@ import pytest
 from fleet.ledger import takeovers
 from fleet.ledger.plan import Takeover
 from fleet.ledger.records.access import namespaces
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import DomainState, StopCause
 from fleet.model.operations.operation import WorkResult
 from fleet.model.request import InstanceRequest
@@ -34,8 +35,8 @@ class Pair:
         self.original = put(site, "n2", domain).uuid
         self.remedy = f"fleet instance stop {self.original} --wait"
         namespaces.ensure(site.db, NAMESPACE)
-        adopt(site.context, "n2", "mail", namespace=NAMESPACE)
-        takeover = Takeover(uuid=self.original, last_start=takeovers.last_start(site.db, self.original))
+        adopt(site.context, "n2", "mail", namespace=NAMESPACE, by=FLEET)
+        takeover = Takeover(uuid=self.original, last_start=takeovers.last_start(site.db, self.original), by=FLEET)
         request = InstanceRequest(name="mail", cpus=1, memory_mb=64, disk_gb=1)
         site.schedule("cordoned", *sites.OTHERS)
         self.successor = take_over(site.context, takeover, request).uuid
@@ -97,10 +98,10 @@ def test_revival_does_not_boot_the_successor(site, pair, is_queued):
     taken(site, pair.successor)
     site.driver("n1").delete(pair.successor)
     if is_queued:
-        revive_guests(site.context, Order())
+        revive_guests(site.context, Order(by=FLEET))
     pair.start_original_with_virsh()
 
-    (revival,) = revive_guests(site.context, Order())
+    (revival,) = revive_guests(site.context, Order(by=FLEET))
     site.work()
 
     assert pair.running() == [pair.original]
@@ -114,7 +115,7 @@ def test_successor_is_revived_beside_its_original_only_while_that_is_off(site, p
     if original_runs_unseen:
         site.driver("n2").start(pair.original)
 
-    revive_guests(site.context, Order())
+    revive_guests(site.context, Order(by=FLEET))
     site.work()
 
     assert pair.running() == [pair.original if original_runs_unseen else pair.successor]

@@ -5,6 +5,7 @@ import pytest
 from fleet.agent.engine.dispatch import carry_out
 from fleet.hypervisor.simulated.state import read_state
 from fleet.ledger.records import images, instances, operations
+from fleet.model.access.actor import FLEET
 from fleet.model.operations.progress import never, no_progress
 from fleet.services.operations.boot.missing_cdroms import MISSING
 from fleet.services.operations.engine.cancel import cancel
@@ -70,7 +71,7 @@ def test_running_guest_changes_its_cdroms_at_once(site):
 
     assert cdroms(site) == (["", "drivers"], ["", "drivers"])
     assert site.drivers["small"].read_record(site.uuid).request["cdroms"] == ["", "drivers"]
-    assert images.remove(site.db, "installer")
+    assert images.remove(site.db, "installer", by=FLEET)
 
 
 def test_sleeping_guest_wakes_for_the_change(site):
@@ -106,7 +107,7 @@ def test_failed_insert_keeps_the_old_cdrom_and_frees_the_new_one(site):
 
     assert (failed.state, failed.error) == ("failed", "it is not there any more")
     assert cdroms(site) == (["installer"], ["installer"])
-    assert images.remove(site.db, "drivers")
+    assert images.remove(site.db, "drivers", by=FLEET)
 
 
 def test_missing_cdrom_fails_the_boot_from_it_but_no_other_start(site):
@@ -138,7 +139,7 @@ def test_boot_from_the_cdrom_needs_a_stopped_guest_with_a_cdrom(site):
 def test_boot_from_the_cdrom_fails_if_the_stop_before_it_was_cancelled(site):
     stop = site.call("POST", "/stop")
     start = site.call("POST", "/start", boot="cdrom")
-    cancel(site.ctx, operations.get(site.db, stop["operation_id"]))
+    cancel(site.ctx, operations.get(site.db, stop["operation_id"]), by=FLEET)
     work(site)
 
     assert "only a stopped one" in operations.get(site.db, start["operation_id"]).error

@@ -8,6 +8,7 @@ from fleet.agent.node.guests import GuestWatcher
 from fleet.hypervisor.simulated import state as simulated_state
 from fleet.ledger.capacity import charges
 from fleet.ledger.nodes import samples
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.resources import Amounts
 from fleet.model.domains.driver_errors import refused
 from fleet.model.errors import Conflict, InvalidRequest
@@ -37,13 +38,13 @@ def uuid(rig: Rig) -> str:
 
 
 def resize(rig, uuid, **wanted):
-    accepted = resize_instance(rig.context, uuid, wanted)
+    accepted = resize_instance(rig.context, uuid, wanted, by=FLEET)
     assert isinstance(accepted, Resizing), accepted
     return accepted
 
 
 def drain_its_node(rig, uuid):
-    samples.set_scheduling(rig.db, rig.instance(uuid).node, "draining")
+    samples.set_scheduling(rig.db, rig.instance(uuid).node, "draining", by=FLEET)
 
 
 def pass_deadlines(rig):
@@ -74,7 +75,7 @@ def test_growth_beyond_the_maxima_migrates_with_the_guest_and_applies_at_reboot(
     assert [carry_on(rig, one) for one in (accepted.operation_id, migration)] == [WorkResult.DONE] * 2
     assert_sizes(rig, uuid, Size(2, 256, 1), Size(5, 256, 1))
 
-    rig.carry_out(change_power(rig.context, uuid, None, OperationKind.REBOOT).operation_id)
+    rig.carry_out(change_power(rig.context, uuid, None, OperationKind.REBOOT, by=FLEET).operation_id)
     assert_sizes(rig, uuid, Size(5, 256, 1))
 
 
@@ -122,7 +123,7 @@ def test_resize_migrates_if_its_node_fills_up_after_the_decision(rig, uuid):
         if point == "place_after_decide":
             fleet_setup.execute(rig.db, f"UPDATE scheduler_node_capacity SET limit_cpus = 2 WHERE node_id = {home}")
 
-    assert resize_instance(replace(rig.context, fault=fill), uuid, {"cpus": 4}).migrates
+    assert resize_instance(replace(rig.context, fault=fill), uuid, {"cpus": 4}, by=FLEET).migrates
 
 
 def test_charge_follows_a_guest_that_takes_memory_back(rig, uuid):
@@ -170,7 +171,7 @@ def test_cancel_and_deadline_release_the_reservation(rig, uuid, migrates, is_tak
     elif migrates:
         cancel_operation(rig.context, operation)
     else:
-        cancel(rig.context, rig.operation(operation))
+        cancel(rig.context, rig.operation(operation), by=FLEET)
 
     assert rig.carry_out(operation) == (state if is_taken else WorkResult.NOT_TAKEN)
     assert rig.operation(operation).state == state
@@ -196,7 +197,9 @@ def test_increase_stays_charged_if_its_withdrawal_cannot_reach_the_domain(rig, u
             patch.setattr(type(rig.driver(rig.instance(uuid).node)), call, refuse)
         assert rig.carry_out(resize(rig, uuid, cpus=2).operation_id) is WorkResult.FAILED
 
-    cancel(rig.context, rig.operation(resize(rig, uuid, cpus=1).operation_id))  # it goes back to the stored sizes
+    cancel(
+        rig.context, rig.operation(resize(rig, uuid, cpus=1).operation_id), by=FLEET
+    )  # it goes back to the stored sizes
     assert_sizes(rig, uuid, OLD, Size(5, 512, 1))
 
 
@@ -204,14 +207,14 @@ def test_cancel_after_a_lost_answer_keeps_what_the_guest_got(rig, uuid):
     rig.set_faults(rig.instance(uuid).node, {"script": [{"call": "resize", "nth": 1, "effect": "done"}]})
     operation = resize(rig, uuid, cpus=4).operation_id
     assert rig.carry_out(operation) is WorkResult.RETRY
-    cancel(rig.context, rig.operation(operation))
+    cancel(rig.context, rig.operation(operation), by=FLEET)
     assert rig.carry_out(operation) is WorkResult.DONE
     assert_sizes(rig, uuid, Size(4, 512, 1))
 
 
 def test_delete_ends_a_resize(rig, uuid):
     resize(rig, uuid, cpus=4)
-    assert rig.carry_out(delete_instance(rig.context, uuid, None).operation_id) is WorkResult.DONE
+    assert rig.carry_out(delete_instance(rig.context, uuid, None, by=FLEET).operation_id) is WorkResult.DONE
     assert rig.charges(uuid) == rig.differences() == []
 
 
@@ -219,6 +222,6 @@ def test_external_instance_changes_only_its_charge_and_never_moves(rig):
     uuid = rig.create(external=True).uuid
     assert resize(rig, uuid, cpus=4).operation_id is None
     drain_its_node(rig, uuid)
-    assert isinstance(resize_instance(rig.context, uuid, {"cpus": 5}), Refusal)
+    assert isinstance(resize_instance(rig.context, uuid, {"cpus": 5}, by=FLEET), Refusal)
     resize(rig, uuid, memory_mb=64)
     assert [one.amounts for one in charges.of_instance(rig.db, uuid)] == [Amounts(4, 64, 1, 1)]

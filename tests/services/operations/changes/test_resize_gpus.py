@@ -6,6 +6,7 @@ from fleet.hypervisor.simulated.driver import simulated_hypervisor
 from fleet.ledger.capacity import charges
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
+from fleet.model.access.actor import FLEET
 from fleet.model.hardware.hardware import locked_mb_of
 from fleet.model.lifecycle import OperationKind
 from fleet.model.nodes.features import Feature
@@ -25,12 +26,12 @@ def test_resize_locks_the_new_size_and_keeps_the_card(db: Database, tmp_path: Pa
     placement_setup.node(db, ctx, "a", memory_mb=8192, gpus=[gpu_setup.card("card")])
     uuid = placement_setup.created(ctx, gpus=1, memory_mb=1024).uuid
     finish_operations(db, worker, uuid)
-    change_power(ctx, uuid, None, OperationKind.STOP)
+    change_power(ctx, uuid, None, OperationKind.STOP, by=FLEET)
     finish_operations(db, worker, uuid)
 
-    assert isinstance(resize_instance(ctx, uuid, {"memory_mb": 8200}), Refusal)
+    assert isinstance(resize_instance(ctx, uuid, {"memory_mb": 8200}, by=FLEET), Refusal)
     for memory_mb in (4096, 512):
-        resize_instance(ctx, uuid, {"memory_mb": memory_mb})
+        resize_instance(ctx, uuid, {"memory_mb": memory_mb}, by=FLEET)
         finish_operations(db, worker, uuid)
         (charge,) = charges.of_instance(db, uuid)
         assert locked_mb_of(charge.holdings) == memory_mb

@@ -2,6 +2,7 @@
 
 import pytest
 
+from fleet.model.access.actor import FLEET
 from fleet.services.operations.changes.resize_requests import resize_instance
 from fleet.services.tasks.evacuation_verdicts import NOT_ANNOUNCED
 from tests.support.rigs import sites
@@ -23,7 +24,7 @@ def test_charge_and_domain_agree_after_evacuation(site: Outage, shared: bool, lo
     [uuid] = site.fill(1)
     old = site.instance(uuid).size
     site.schedule("draining", "n1")
-    accepted = resize_instance(site.context, uuid, {"memory_mb": 256, "disk_gb": 5})
+    accepted = resize_instance(site.context, uuid, {"memory_mb": 256, "disk_gb": 5}, by=FLEET)
     for _ in range(steps):
         site.carry_out(accepted.operation_id)
 

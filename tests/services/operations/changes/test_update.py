@@ -5,6 +5,7 @@ import pytest
 from fleet.ledger import updates
 from fleet.ledger.capacity import locked_neighbours
 from fleet.ledger.records import instances, operations
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.resources import Amounts
 from fleet.model.errors import Conflict, ConstraintsBroken, InstanceProtected, InvalidRequest, NodeNotFound, NoSuch
 from fleet.model.request import Reason
@@ -180,7 +181,7 @@ def test_next_create_sees_new_and_removed_tags(ctx):
 
 def test_moving_instance_can_be_renamed_but_keeps_its_tags_rules_and_pin(db, ctx):
     uuid = unpinned(ctx, "a")
-    migrate_instance(ctx, instances.get(db, uuid))
+    migrate_instance(ctx, instances.get(db, uuid), by=FLEET)
 
     for change in ({"tags": {"role": "db"}}, {"placement_rules": [rule("has_not", "db")]}, on("a"), SSD):
         with pytest.raises(Conflict, match="being moved"):
@@ -193,7 +194,7 @@ def test_move_that_was_decided_before_an_update_is_decided_again(db, ctx):
     uuid = unpinned(ctx, "a", placement_rules=[{"resource": "metal_server", "operator": "has", "tags": {"rack": "1"}}])
     late = overtaken(ctx, lambda: update(ctx, uuid, placement_rules=None, force=True, **SSD))
 
-    migrate_instance(late, instances.get(db, uuid))
+    migrate_instance(late, instances.get(db, uuid), by=FLEET)
 
     assert holds(db, uuid)["incoming"][0] == ctx.views.peek().frame.nodes.node_ids[2]
 
@@ -202,7 +203,7 @@ def test_pin_that_arrives_during_the_decision_stops_the_move(db, ctx):
     uuid = unpinned(ctx, "a")
 
     with pytest.raises(Conflict, match="pinned"):
-        migrate_instance(overtaken(ctx, lambda: update(ctx, uuid, **on("a"))), instances.get(db, uuid))
+        migrate_instance(overtaken(ctx, lambda: update(ctx, uuid, **on("a"))), instances.get(db, uuid), by=FLEET)
 
     assert reschedule.move_request(ctx, uuid, Reason.MIGRATE)[0].node == "a"
 
@@ -221,7 +222,7 @@ def test_broken_pin_is_listed_until_a_migration_goes_there(db, ctx, pin):
     (broken,) = broken_constraints(db, ctx.configuration())
     explained = explain_again(ctx, uuid, Reason.MIGRATE)
     resize = reschedule.resize_request(ctx, uuid, Amounts(cpus=2, memory_mb=64, disk_gb=1))[2]
-    migrate_instance(ctx, instances.get(db, uuid))
+    migrate_instance(ctx, instances.get(db, uuid), by=FLEET)
 
     assert (broken.instance, broken.node, broken.constraint) == (uuid, "a", f"placement.node {pin}")
     assert (list(explained.decision.ranked), explained.warnings) == ([pin], ())
@@ -235,7 +236,9 @@ def test_broken_pin_is_listed_until_a_migration_goes_there(db, ctx, pin):
 def test_broken_pin_that_arrives_during_the_decision_gets_the_move(db, ctx, pin):
     uuid = unpinned(ctx, "a")
 
-    migrate_instance(overtaken(ctx, lambda: update(ctx, uuid, **on(pin), force=True)), instances.get(db, uuid))
+    migrate_instance(
+        overtaken(ctx, lambda: update(ctx, uuid, **on(pin), force=True)), instances.get(db, uuid), by=FLEET
+    )
 
     assert destination(db, ctx, uuid) == pin
 
@@ -273,9 +276,9 @@ def test_protection_refuses_a_delete_even_one_that_has_read_the_instance(db, ctx
     with monkeypatch.context() as patch:
         patch.setattr(delete, "submit", protect_first)
         with pytest.raises(InstanceProtected):
-            delete.delete_instance(ctx, uuid, None)
+            delete.delete_instance(ctx, uuid, None, by=FLEET)
 
     update(ctx, uuid, protected=False)
-    delete.delete_instance(ctx, uuid, None)
+    delete.delete_instance(ctx, uuid, None, by=FLEET)
     with pytest.raises(NoSuch if external else Conflict):
         update(ctx, uuid, protected=True)

@@ -10,6 +10,7 @@ from fleet.agent.engine.dispatch import answer_wake_up
 from fleet.agent.node.domain_reports import Comparison
 from fleet.agent.node.guests import GuestWatcher
 from fleet.ledger.records import operations
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.driver_errors import Fault, HypervisorError
 from fleet.model.errors import Conflict, InstanceProtected
 from fleet.services.audit import domain_audit, ledger_rebuild
@@ -41,7 +42,7 @@ def test_rebuild_finds_the_update_the_moved_pin_and_the_digest(site):
         assert domain_on(site, "n1").name != "db"
         answer_wake_up(replace(worker, node="n1", control=site.as_node("n1")), woken[0].operation_uuid)
     assert domain_on(site, "n1").name == "db"
-    migrate_instance(site.context, site.instance(uuid), "n2")
+    migrate_instance(site.context, site.instance(uuid), "n2", by=FLEET)
     for _ in ("prepare", "copy", "settle", "clean"):
         site.work()
 
@@ -118,7 +119,7 @@ def test_protected_instance_is_not_rebuilt_but_its_node_can_be_given_up(site):
     lost_node.give_up(site.context, "n1", ADMIN)
     assert (site.instance(protected).state, site.charges(protected)) == ("lost", [])
     with pytest.raises(InstanceProtected):
-        delete_instance(site.context, protected, None)
+        delete_instance(site.context, protected, None, by=FLEET)
 
 
 def test_protection_is_refused_during_a_rebuild_until_that_is_cancelled(site):
@@ -132,7 +133,7 @@ def test_protection_is_refused_during_a_rebuild_until_that_is_cancelled(site):
         update(site.context, uuid, protected=True)
     assert not site.instance(uuid).protected
 
-    cancel(site.context, rebuild)
+    cancel(site.context, rebuild, by=FLEET)
     update(site.context, uuid, protected=True)
     site.run(task)
     assert site.instance(uuid).state == "lost"

@@ -8,6 +8,7 @@ from fleet.agent.changes.update import write_record
 from fleet.ledger.checks import duplicate_addresses
 from fleet.ledger.networks import addresses, changes
 from fleet.ledger.networks.addresses import Address
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import AddressTaken, Conflict, InvalidRequest
 from fleet.model.lifecycle import OperationKind
 from fleet.model.networks.interfaces import interfaces_of
@@ -40,7 +41,7 @@ def naming(address, network="prod"):
 
 def power(site, uuid, *kinds):
     for kind in kinds:
-        site.carry_out(change_power(site.context, uuid, None, OperationKind(kind)).operation_id)
+        site.carry_out(change_power(site.context, uuid, None, OperationKind(kind), by=FLEET).operation_id)
 
 
 def stopped(site, name="web", **fields):
@@ -82,7 +83,9 @@ def test_filtered_interface_frees_its_old_address_when_its_node_confirms(site):
 
 
 def test_named_address_replaces_the_automatic_one_of_its_version(site):
-    changes.update(site.db, "prod", {"second_subnet": "2001:db8::/64", "second_range": "2001:db8::10-2001:db8::20"})
+    changes.update(
+        site.db, "prod", {"second_subnet": "2001:db8::/64", "second_range": "2001:db8::10-2001:db8::20"}, by=FLEET
+    )
     uuid = stopped(site, networks=["prod"])
 
     update(site.context, uuid, **naming(FIRST))
@@ -90,7 +93,7 @@ def test_named_address_replaces_the_automatic_one_of_its_version(site):
     interface = interface_of(site, uuid)
     assert (set(interface.addresses), interface.gateways) == ({f"{FIRST}/24", "2001:db8::10/64"}, ("192.0.2.1",))
     early = InstanceRequest(cpus=1, memory_mb=64, networks=["prod"])
-    assert create_instance(site.context, "system", early).code == "range_full"
+    assert create_instance(site.context, "system", early, by=FLEET).code == "range_full"
     power(site, uuid, "start")
     assert f"{AUTOMATIC}/24" in interface_of(site, running(site, "late", networks=["prod"]).uuid).addresses
 

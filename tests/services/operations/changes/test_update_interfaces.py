@@ -8,6 +8,7 @@ import pytest
 from fleet.agent.changes.update import write_record
 from fleet.ledger.networks.interface_changes import HELD
 from fleet.ledger.records.access import namespaces
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.driver_errors import Fault, HypervisorError
 from fleet.model.errors import AddressTaken, Conflict, Forbidden, InvalidRequest, RangeFull
 from fleet.model.instances.update import InstanceUpdate
@@ -41,15 +42,15 @@ def web(site):
 
 def stopped(site, name, **fields):
     uuid = running(site, name, **fields).uuid
-    site.carry_out(change_power(site.context, uuid, None, OperationKind.STOP).operation_id)
+    site.carry_out(change_power(site.context, uuid, None, OperationKind.STOP, by=FLEET).operation_id)
     return uuid
 
 
 def stopped_of_tenant(site):
-    namespaces.create(site.db, "shop")
-    made = create_instance(site.context, "shop", InstanceRequest(cpus=1, memory_mb=64, **ON_N1))
+    namespaces.create(site.db, "shop", by=FLEET)
+    made = create_instance(site.context, "shop", InstanceRequest(cpus=1, memory_mb=64, **ON_N1), by=FLEET)
     site.carry_out(made.operation_id)
-    site.carry_out(change_power(site.context, made.uuid, None, OperationKind.STOP).operation_id)
+    site.carry_out(change_power(site.context, made.uuid, None, OperationKind.STOP, by=FLEET).operation_id)
     return made.uuid
 
 
@@ -99,7 +100,7 @@ def test_address_is_freed_when_its_own_node_confirms_the_present_revision(site, 
 
 def test_start_applies_a_change_whose_wake_up_was_lost(site, web):
     update(site.context, web, networks=["back"])
-    start = change_power(site.context, web, None, OperationKind.START)
+    start = change_power(site.context, web, None, OperationKind.START, by=FLEET)
     with pytest.raises(Conflict, match="unfinished start"):
         update(site.context, web, networks=["plain"])
 
@@ -186,7 +187,7 @@ def test_refusals_change_nothing(site, web):
             update(site.context, web, **body)
     for body in ({"filters": {"prod": False}}, {"floating_addresses": {"prod": []}}, {"fixed_addresses": {"prod": {}}}):
         with pytest.raises(Forbidden, match="only the admin"):
-            update_instance(site.context, web, before.namespace, InstanceUpdate.model_validate(body))
+            update_instance(site.context, web, before.namespace, InstanceUpdate.model_validate(body), by=FLEET)
     offer(site.context, "n1", "lan", "dmz", features=())
     with pytest.raises(Conflict, match="cannot filter"):
         update(site.context, web, networks=["back"])
@@ -200,9 +201,9 @@ def test_tenant_joins_a_vlan_only_through_its_record(site):
     join = InstanceUpdate(networks=["lan", "vlan"])
 
     with pytest.raises(Forbidden, match="not open"):
-        update_instance(site.context, uuid, "shop", join)
+        update_instance(site.context, uuid, "shop", join, by=FLEET)
     define(site.context, "vlan", namespaces=["shop"])
-    assert update_instance(site.context, uuid, "shop", join).changed == ["networks", "filters"]
+    assert update_instance(site.context, uuid, "shop", join, by=FLEET).changed == ["networks", "filters"]
 
 
 def test_guest_cannot_join_under_the_second_name_of_a_restricted_bridge(site, web):

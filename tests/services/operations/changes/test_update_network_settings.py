@@ -8,6 +8,7 @@ from fleet.agent.changes.update import write_record
 from fleet.ledger.networks import changes
 from fleet.ledger.records import events
 from fleet.ledger.updates import SETTINGS_RENEWED
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import OperationKind
 from fleet.model.networks.interfaces import interfaces_of
@@ -32,12 +33,12 @@ def prod(site):
 
 
 def replace_servers(site):
-    changes.update(site.db, "prod", {"gateway": "192.0.2.254", "dns": ["192.0.2.53"]})
+    changes.update(site.db, "prod", {"gateway": "192.0.2.254", "dns": ["192.0.2.53"]}, by=FLEET)
 
 
 def power(site, uuid, *kinds, force=False):
     for kind in kinds:
-        site.carry_out(change_power(site.context, uuid, None, OperationKind(kind), force=force).operation_id)
+        site.carry_out(change_power(site.context, uuid, None, OperationKind(kind), force=force, by=FLEET).operation_id)
 
 
 def servers(site, uuid):

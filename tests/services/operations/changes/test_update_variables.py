@@ -6,6 +6,7 @@ import pytest
 
 from fleet.ledger import updates
 from fleet.ledger.records import images
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict, InvalidRequest
 from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.model.lifecycle import OperationKind
@@ -31,7 +32,7 @@ SECURE = {"firmware": "secure"}
 
 def power(site, uuid, *kinds):
     for kind in kinds:
-        change_power(site.context, uuid, None, OperationKind(kind))
+        change_power(site.context, uuid, None, OperationKind(kind), by=FLEET)
         site.work()
 
 
@@ -93,7 +94,7 @@ def test_variables_of_a_snapshot_are_never_reset(site):
     snapshot = taken(site, uuid, "before")
     power(site, uuid, "stop")
 
-    restore_instance(site.context, uuid, None, "before")
+    restore_instance(site.context, uuid, None, "before", by=FLEET)
     site.work()
     power(site, uuid, "start")
     assert (site.instance(uuid).virtual_hardware.firmware, reset_id(site, uuid), resets(site, uuid)) == (
@@ -102,9 +103,9 @@ def test_variables_of_a_snapshot_are_never_reset(site):
         0,
     )
 
-    delete_instance(site.context, uuid, None)
+    delete_instance(site.context, uuid, None, by=FLEET)
     site.work()
-    again = recreate(site.context, snapshot, is_admin=True).created
+    again = recreate(site.context, snapshot, is_admin=True, by=FLEET).created
     assert (site.instance(again.uuid).virtual_hardware.firmware, reset_id(site, again.uuid)) == ("uefi", None)
 
 
@@ -133,7 +134,7 @@ def test_reset_is_refused_for_bios_and_for_a_protected_guest(site):
 
 def add_image(site, name, **fields):
     image = Image(id=name, name=name, format=ImageFormat.RAW, arch="amd64", min_disk_gb=0, file=ImageFile("0" * 64, 1))
-    images.add(site.db, replace(image, **fields))
+    images.add(site.db, replace(image, **fields), by=FLEET)
 
 
 def test_secure_guest_gets_no_system_that_the_firmware_cannot_check(site):
@@ -148,4 +149,4 @@ def test_secure_guest_gets_no_system_that_the_firmware_cannot_check(site):
         update(site.context, direct, virtual_hardware=SECURE, reset_variables=True)
     for image in ("kernel", rescue_image(site.db)):
         with pytest.raises(InvalidRequest, match="has Secure Boot too"):
-            rescue_instance(site.context, secure, None, image)
+            rescue_instance(site.context, secure, None, image, by=FLEET)

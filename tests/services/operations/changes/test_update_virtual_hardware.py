@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from fleet.ledger.nodes import node_registry
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.present_virtual_hardware import features_of_guest
 from fleet.model.errors import Conflict
 from fleet.model.instances.update import InstanceUpdate
@@ -34,12 +35,14 @@ SATA = {"disk_bus": "sata"}
 
 
 def update(site, uuid, **hardware):
-    return update_instance(site.context, uuid, None, InstanceUpdate.model_validate({"virtual_hardware": hardware}))
+    return update_instance(
+        site.context, uuid, None, InstanceUpdate.model_validate({"virtual_hardware": hardware}), by=FLEET
+    )
 
 
 def power(site, uuid, *kinds):
     for kind in kinds:
-        change_power(site.context, uuid, None, OperationKind(kind))
+        change_power(site.context, uuid, None, OperationKind(kind), by=FLEET)
         site.work()
 
 
@@ -69,7 +72,7 @@ def test_migration_needs_the_present_and_the_pending_devices(site, present, pend
     update(site, uuid, disk_bus=pending)
     lack(site, Feature.SATA, *OTHERS)
 
-    refusal = migrate_instance(site.context, site.instance(uuid), None)
+    refusal = migrate_instance(site.context, site.instance(uuid), None, by=FLEET)
 
     assert refusal.counts["features"] == {"no_device": 3}
     assert "disk bus" in drain.preview(site.context, "n1").moves[0].why
@@ -88,7 +91,7 @@ def test_evacuation_needs_only_the_pending_devices(site):
 
 def test_moving_or_sleeping_guest_keeps_its_devices(site):
     moving, sleeping = site.fill(2)
-    migrate_instance(site.context, site.instance(moving), None)
+    migrate_instance(site.context, site.instance(moving), None, by=FLEET)
     execute(site.db, f"UPDATE instances SET state = 'stopped', sleeping = 1 WHERE uuid = '{sleeping}'")
 
     with pytest.raises(Conflict, match="is being moved"):
@@ -115,9 +118,9 @@ def test_fork_copy_and_recreated_guest_keep_a_choice_against_the_default_of_thei
     site.work()
     copy = site.create("copy", snapshot="installed")
     named = site.create("named", snapshot="installed", virtual_hardware={"os": "windows"})
-    delete_instance(site.context, uuid, None)
+    delete_instance(site.context, uuid, None, by=FLEET)
     site.work()
-    again = recreate(site.context, snapshot, is_admin=True).created
+    again = recreate(site.context, snapshot, is_admin=True, by=FLEET).created
 
     for made in (fork, copy, named, again):
         assert site.instance(made.uuid).virtual_hardware.stored() == original.stored()
@@ -131,7 +134,7 @@ def test_restore_brings_back_the_bus_with_which_the_disk_had_booted(site, booted
     taken(site, uuid, "before")
     power(site, uuid, "reboot", "stop")
 
-    accepted = restore_instance(site.context, uuid, None, "before")
+    accepted = restore_instance(site.context, uuid, None, "before", by=FLEET)
     site.work()
 
     assert f"disk_bus={booted}" in accepted.warnings[-1]
@@ -182,7 +185,7 @@ def test_revival_brings_back_the_hardware_of_its_snapshot(site, snapshot):
     uuid = changed_since_its_snapshot(site)
     site.driver("n1").delete(uuid)
 
-    revive_guests(site.context, Order(uuids=[uuid], snapshot=snapshot))
+    revive_guests(site.context, Order(uuids=[uuid], snapshot=snapshot, by=FLEET))
     site.work()
 
     assert_has_hardware_of_snapshot(site, uuid)
@@ -198,7 +201,7 @@ def test_revival_is_placed_with_the_hardware_of_its_snapshot(site, saved, later,
     site.driver("n1").delete(uuid)
     lack(site, Feature.SATA, "n1", *OTHERS[:-1])
 
-    (revival,) = revive_guests(site.context, Order(dry_run=dry_run))
+    (revival,) = revive_guests(site.context, Order(dry_run=dry_run, by=FLEET))
 
     assert revival.state == ("planned" if dry_run else "restoring")
     assert revival.node == (None if dry_run and node != "n1" else node)
@@ -244,7 +247,7 @@ def test_evacuation_says_that_its_snapshot_has_no_secure_boot(site, monkeypatch)
     (uuid,) = site.fill(1, virtual_hardware={"firmware": "uefi"})
     taken(site, uuid, "before")
     secure = InstanceUpdate(virtual_hardware={"firmware": "secure"}, reset_variables=True)
-    update_instance(site.context, uuid, None, secure)
+    update_instance(site.context, uuid, None, secure, by=FLEET)
     power(site, uuid, "reboot")
     monkeypatch.setattr(evacuate, "worker_answers", lambda ctx, node: False)
 
@@ -275,4 +278,4 @@ def test_only_an_instance_with_a_tpm_can_get_a_new_one(site):
     power(site, uuid, "stop")
 
     with pytest.raises(Conflict, match=r"has no TPM; .* --tpm"):
-        change_power(site.context, uuid, None, OperationKind.START, new_tpm=True)
+        change_power(site.context, uuid, None, OperationKind.START, new_tpm=True, by=FLEET)

@@ -12,6 +12,7 @@ from fleet.ledger.checks import address_list
 from fleet.ledger.networks import addresses
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import instances, operations
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import Domain, DomainState, GuestTraits
 from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.errors import AddressTaken
@@ -93,7 +94,7 @@ def test_ip_address_is_taken_on_its_network_and_mac_address_everywhere(ctx):
 
 
 def test_chosen_mac_address_is_one_row_also_in_a_batch_or_while_waiting(db, ctx):
-    plain = WaitingCreate(fleet_setup.NAMESPACE, InstanceRequest(cpus=1, memory_mb=64))
+    plain = WaitingCreate(fleet_setup.NAMESPACE, InstanceRequest(cpus=1, memory_mb=64), by=FLEET)
     made = [*create_batch(ctx, [plain, plain]), created(ctx), created(ctx, TOO_LARGE)]
 
     assert len(fleet_setup.rows(db, "SELECT address FROM instance_addresses")) == 4
@@ -117,9 +118,9 @@ def test_address_that_is_taken_after_the_decision_refuses_and_leaves_nothing(db,
 
 def test_delete_frees_the_addresses(db, ctx):
     first = created(ctx, ADDRESS | TOO_LARGE)
-    delete_instance(ctx, first.uuid, None)
+    delete_instance(ctx, first.uuid, None, by=FLEET)
     second = created(ctx, ADDRESS)
-    delete_instance(ctx, second.uuid, None)
+    delete_instance(ctx, second.uuid, None, by=FLEET)
 
     with pytest.raises(AddressTaken, match="when its delete has ended"):
         create(ctx, ADDRESS)
@@ -134,7 +135,7 @@ def test_deleted_instance_keeps_its_address_while_its_lost_node_may_run_it(db, c
     fleet_setup.ended(db, operations.lease(db, lost.operation_id, "worker", 60))
     fleet_setup.execute(db, "UPDATE instances SET state = 'lost' WHERE uuid = :uuid", uuid=lost.uuid)
     node(db, ctx, "b")
-    delete_instance(ctx, lost.uuid, None)
+    delete_instance(ctx, lost.uuid, None, by=FLEET)
     addresses.remove_free(db)
 
     with pytest.raises(AddressTaken, match="may still run on a,"):
@@ -234,7 +235,7 @@ def test_duplicate_of_existing_guests_is_reported_and_stays_taken_for_the_surviv
         assert (duplicate.address.address, duplicate.holder.uuid, duplicate.instance.uuid) == (MAC, first.uuid, UUID)
     [event] = fleet_setup.rows(db, "SELECT payload FROM events WHERE message = :text", text=address_list.DUPLICATE)
     assert json.loads(event["payload"])["instances"] == [first.uuid, UUID]
-    delete_instance(ctx, first.uuid, None)
+    delete_instance(ctx, first.uuid, None, by=FLEET)
     with pytest.raises(AddressTaken, match=UUID):
         create(ctx, naming(mac=MAC))
 

@@ -16,6 +16,7 @@ from fleet.api import batcher
 from fleet.ledger.apply import apply
 from fleet.ledger.plan import Postponed
 from fleet.ledger.records.history import decisions
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import Admitted
 from fleet.model.errors import DatabaseUnavailable, FleetError, IdempotencyMismatch, InvalidRequest, NoSuch
 from fleet.model.request import InstanceRequest
@@ -34,7 +35,9 @@ from tests.support.services import placement_setup
 
 def waiting(namespace=NAMESPACE, key="", digest="d", **body):
     request = InstanceRequest.model_validate({"cpus": 1, "memory_mb": 64, **body})
-    return WaitingCreate(namespace, request, RetryKey(namespace=namespace, key=key, digest=digest) if key else None)
+    return WaitingCreate(
+        namespace, request, RetryKey(namespace=namespace, key=key, digest=digest) if key else None, by=FLEET
+    )
 
 
 def answers(results):

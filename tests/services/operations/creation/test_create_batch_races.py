@@ -9,6 +9,7 @@ import pytest
 
 from fleet.ledger.capacity import supply_guard
 from fleet.ledger.nodes import node_registry
+from fleet.model.access.actor import FLEET
 from fleet.model.request import InstanceRequest
 from fleet.services.operations.creation.create import Created
 from fleet.services.operations.creation.create_batch import WaitingCreate, create_batch
@@ -37,7 +38,7 @@ def add_nodes(db, kind="cards"):
     """Each node has one GPU. Return the body of a request for one."""
     for name, rack in RACKS.items():
         body = gpu_setup.node_with(db, name, kind, count=1)
-        node_registry.update(db, name, {"labels": {"rack": rack}})
+        node_registry.update(db, name, {"labels": {"rack": rack}}, by=FLEET)
     return body
 
 
@@ -47,7 +48,7 @@ def race(racers, *bodies):
     def job(ctx, at):
         own = list(bodies) * BATCH_SIZES[at]
         requests = [InstanceRequest.model_validate({"cpus": 1, "memory_mb": 64, **body}) for body in own]
-        results = create_batch(ctx, [WaitingCreate(fleet_setup.NAMESPACE, request) for request in requests])
+        results = create_batch(ctx, [WaitingCreate(fleet_setup.NAMESPACE, request, by=FLEET) for request in requests])
         is_open = [callable(result) or rule_setup.is_busy(result) for result in results]
         return [
             (body, rule_setup.until_answered(ctx, body) if again else result)

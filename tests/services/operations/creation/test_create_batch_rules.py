@@ -9,6 +9,7 @@ from fleet.ledger.capacity import admission
 from fleet.ledger.capacity.locked_neighbours import BREAKS, BROKEN
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.plan import Postponed, SurvivalProof
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import Admitted
 from fleet.model.instances.update import InstanceUpdate
 from fleet.model.request import InstanceRequest
@@ -45,7 +46,7 @@ def fleet(db, **config):
 
 def batch(ctx, *bodies):
     requests = [InstanceRequest.model_validate({"cpus": 1, "memory_mb": 64, **body}) for body in bodies]
-    return create_batch(ctx, [WaitingCreate(request.namespace or NAMESPACE, request) for request in requests])
+    return create_batch(ctx, [WaitingCreate(request.namespace or NAMESPACE, request, by=FLEET) for request in requests])
 
 
 def on(node, body=()):
@@ -131,7 +132,7 @@ def move_beside(ctx):
 
 def relabel_beside(ctx):
     created(ctx, on("c", CACHE))
-    return lambda: node_registry.update(ctx.database, "c", {"labels": {"rack": "r1"}})
+    return lambda: node_registry.update(ctx.database, "c", {"labels": {"rack": "r1"}}, by=FLEET)
 
 
 @pytest.mark.matrix
@@ -167,7 +168,7 @@ def test_required_neighbour_that_is_deleted_after_the_decision_is_missed(db):
 def test_create_that_is_left_out_is_no_neighbour_of_the_later_ones(db):
     ctx, _ = fleet(db)
     in_rack = {**CACHE, "placement": {"labels": {"rack": "r1"}}}
-    racing = overtaken(ctx, lambda: node_registry.update(db, "a", {"labels": {"rack": "r9"}}))
+    racing = overtaken(ctx, lambda: node_registry.update(db, "a", {"labels": {"rack": "r9"}}, by=FLEET))
 
     results = batch(racing, in_rack, NEEDS_CACHE, {})
 
@@ -281,11 +282,11 @@ def test_tight_survival_proof_does_not_outlive_a_tagged_create_that_is_left_out(
     proof = SurvivalProof(seen=0, unseen_max=0, is_tight=is_tight)
 
     def plan_of(body):
-        new = prepare(ctx, NAMESPACE, InstanceRequest(cpus=1, memory_mb=64, **body))
+        new = prepare(ctx, NAMESPACE, InstanceRequest(cpus=1, memory_mb=64, **body), by=FLEET)
         plan = new.plan(decide(ctx, new.applicant, ctx.views.view()).first_candidate())
         return replace(plan, guards=replace(plan.guards, keep_reserve=True, proof=proof))
 
     plans = [plan_of(on("a")), plan_of({**CACHE, "placement": {"labels": {"rack": "r2"}}})]
-    node_registry.update(db, "c", {"labels": {}})
+    node_registry.update(db, "c", {"labels": {}}, by=FLEET)
 
     assert apply(db, plans) == [Postponed() if is_tight else Admitted(ids["a"]), Postponed()]

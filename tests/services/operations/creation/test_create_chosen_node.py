@@ -4,6 +4,7 @@ from fleet import bootstrap
 from fleet.config import load_settings
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records.history import decisions
+from fleet.model.access.actor import FLEET
 from fleet.placement.formats.record import encode_decision
 from fleet.services.explaining.decisions import replay
 from fleet.services.operations.creation.new_instance import AWAITS_WORKER
@@ -39,7 +40,7 @@ def test_libvirt_node_without_worker_is_last_resort(db):
     ctx = context(db, placement_strategy="spread")
     for name, cpus in (("served", 1), ("unserved", 100)):
         node(db, ctx, name, cpus=cpus)
-        node_registry.update(db, name, {"backend": "libvirt"})
+        node_registry.update(db, name, {"backend": "libvirt"}, by=FLEET)
     node_registry.report_worker(db, "served", {"networks": ["lan"]})
 
     assert created(ctx, external=True).node == "unserved"

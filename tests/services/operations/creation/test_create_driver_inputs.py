@@ -9,6 +9,7 @@ import pytest
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.records import images
 from fleet.ledger.records.history import decisions
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain_spec import DomainSpec
 from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.image import Image, ImageFile, ImageFormat
@@ -32,9 +33,9 @@ KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaG
 
 
 def test_worker_passes_full_spec_to_driver_and_stores_result(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    images.add(rig.db, IMAGE)
+    images.add(rig.db, IMAGE, by=FLEET)
     created = rig.create(image="tiny", ssh_keys=[KEY], user_data="#!/bin/sh\ntrue")
-    images.remove(rig.db, "tiny")
+    images.remove(rig.db, "tiny", by=FLEET)
     seen: list[DomainSpec] = []
     progress: list[str] = []
     make = SimulatedHypervisor.create
@@ -68,7 +69,7 @@ def test_worker_passes_full_spec_to_driver_and_stores_result(rig: Rig, monkeypat
 
 
 def test_decision_has_image_requirements_but_no_keys(rig: Rig) -> None:
-    images.add(rig.db, IMAGE)
+    images.add(rig.db, IMAGE, by=FLEET)
     created = rig.create(image="tiny", ssh_keys=[KEY], user_data="secret")
     stored = decisions.get(rig.db, created.decision_id)
     assert stored is not None

@@ -7,6 +7,7 @@ import pytest
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import instances, operations
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.capacity import EXTERNAL_SETTLES_SECONDS
 from fleet.model.errors import NotFound
 from fleet.model.lifecycle import InstanceState
@@ -34,10 +35,10 @@ def test_external_instance_is_charged_without_operation_until_deleted(db: Databa
     assert instances.guests(db, "a") == []  # its node's worker leaves it alone
     fleet_setup.assert_exact(db)
 
-    deleted = delete_instance(ctx, made.uuid, None)
+    deleted = delete_instance(ctx, made.uuid, None, by=FLEET)
     assert (deleted.state, deleted.operation_id) == (InstanceState.DELETED, None)
     with pytest.raises(NotFound):
-        delete_instance(ctx, made.uuid, None)
+        delete_instance(ctx, made.uuid, None, by=FLEET)
     assert operations.listing(db, 9, instance=made.uuid) == []
     assert (fleet_setup.charged_to(db), pending(db, node_id)) == ({}, (0, 0))
     assert len(fleet_setup.events_of(db, "instance placement released")) == 1
@@ -48,7 +49,7 @@ def test_external_instance_is_charged_without_operation_until_deleted(db: Databa
 def test_backend_without_worker_warns_unless_instance_is_external(db: Database, *, external: bool) -> None:
     ctx = placement_setup.context(db)
     placement_setup.node(db, ctx, "a")
-    node_registry.update(db, "a", {"backend": "firecracker"})
+    node_registry.update(db, "a", {"backend": "firecracker"}, by=FLEET)
     placement_setup.created(ctx, {"external": external})
 
     assert [event["level"] for event in fleet_setup.events_of(db, NOT_MADE)] == ([] if external else ["warning"])

@@ -17,6 +17,7 @@ from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.records import events
 from fleet.ledger.records.control_plane import cluster_config
+from fleet.model.access.actor import FLEET
 from fleet.model.lifecycle import InstanceState, OperationState
 from fleet.model.nodes.node import Scheduling
 from fleet.model.operations.operation import WorkResult
@@ -133,7 +134,7 @@ def test_pinned_create_is_retried_on_same_node(rig: Rig) -> None:
 def test_create_without_alternative_is_retried_on_same_node(rig: Rig) -> None:
     created = rig.create()
     for name in {"n1", "n2", "n3"} - {created.node}:
-        samples.set_scheduling(rig.db, name, Scheduling.CORDONED)
+        samples.set_scheduling(rig.db, name, Scheduling.CORDONED, by=FLEET)
     rig.set_faults(created.node, CREATES_NOTHING)
 
     assert rig.carry_out(created.operation_id) is WorkResult.RETRY
@@ -153,7 +154,7 @@ def test_node_on_which_creates_fail_ranks_last_until_one_succeeds(rig: Rig) -> N
     assert placed == {"n2", "n3"}
 
     for name in ("n2", "n3"):
-        samples.set_scheduling(rig.db, name, Scheduling.CORDONED)
+        samples.set_scheduling(rig.db, name, Scheduling.CORDONED, by=FLEET)
     rig.set_faults("n1", {})
     last = rig.create("last")
     assert last.node == "n1"
@@ -198,7 +199,7 @@ def test_metric_shows_node_for_as_long_as_it_ranks_last(rig: Rig) -> None:
 
 
 def test_consecutive_failures_cordon_node_and_success_restarts_count(rig: Rig) -> None:
-    cluster_config.store(rig.db, "NODE_FAILURES_CORDON", "2")
+    cluster_config.store(rig.db, "NODE_FAILURES_CORDON", "2", by=FLEET)
     rig.context = replace(rig.context, configuration=Configuration(rig.db, time.monotonic))
     seen = []
     for faults in (CREATES_NOTHING, {}, CREATES_NOTHING, CREATES_NOTHING):
@@ -213,7 +214,7 @@ def test_consecutive_failures_cordon_node_and_success_restarts_count(rig: Rig) -
 
 
 def test_failures_do_not_end_drain(rig: Rig) -> None:
-    samples.set_scheduling(rig.db, "n1", Scheduling.DRAINING)
+    samples.set_scheduling(rig.db, "n1", Scheduling.DRAINING, by=FLEET)
     node_registry.create_failed(rig.db, rig.node_ids[0], "n1", "it failed", cordon_after=1)
     assert node_registry.listing(rig.db, 1)[0].scheduling is Scheduling.DRAINING
 

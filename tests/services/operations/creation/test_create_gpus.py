@@ -14,6 +14,7 @@ from fleet.hypervisor.simulated.driver import SimulatedHypervisor, simulated_hyp
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import view_rows as rows
 from fleet.ledger.records import instances, operations
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain_spec import DomainSpec
 from fleet.model.domains.driver_errors import Fault, HypervisorError
 from fleet.model.errors import InvalidRequest
@@ -45,7 +46,7 @@ def publish(db: Database, ctx: Context, name: str, gpus: Sequence[ReportedUnit] 
 
 def create(ctx: Context, gpus: int = 1, **asked: Any) -> Created | Refusal:
     request = InstanceRequest.model_validate({"cpus": 1, "memory_mb": 64, "gpus": gpus, **asked})
-    return create_instance(ctx, fleet_setup.NAMESPACE, request)
+    return create_instance(ctx, fleet_setup.NAMESPACE, request, by=FLEET)
 
 
 def created(ctx: Context, gpus: int = 1, **asked: Any) -> Created:

@@ -8,6 +8,7 @@ from fleet.ledger.capacity import admission
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.history import decisions
 from fleet.ledger.records.requests import group_turns
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Forbidden, GroupInProgress, NameTaken
 from fleet.model.instances.instance_group import GroupRequest
 from fleet.placement.formats.record import encode_decision
@@ -47,7 +48,7 @@ def body(count, apart="", **fields):
 
 
 def create(ctx, count, apart="", key=None, **fields):
-    return create_group(ctx, NAMESPACE, GroupRequest.model_validate(body(count, apart, **fields)), key)
+    return create_group(ctx, NAMESPACE, GroupRequest.model_validate(body(count, apart, **fields)), key, by=FLEET)
 
 
 def tenant(ctx):
@@ -276,7 +277,7 @@ def test_namespace_places_one_group_at_a_time(db):
         other = placement_setup.process(db)
         with pytest.raises(GroupInProgress):
             create(other, 2)
-        create_group(other, "other", GroupRequest.model_validate(body(2)))
+        create_group(other, "other", GroupRequest.model_validate(body(2)), by=FLEET)
 
     create(placement_setup.overtaken(ctx, in_another_process), 2)
     assert group_turns.take(db, NAMESPACE, "a process that dies")

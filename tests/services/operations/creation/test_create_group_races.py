@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from fleet.ledger.records.access import namespaces
+from fleet.model.access.actor import FLEET
 from fleet.model.instances.instance_group import GroupRequest
 from fleet.services.operations.creation.create_group import create_group
 from fleet.services.scheduling import group_search
@@ -34,7 +35,7 @@ def race(ctx, namespace, count, fields, apart, start):
         result = placement_setup.create(ctx, fields, namespace)
         return [] if isinstance(result, Refusal) else [result]
     result = create_group(
-        ctx, namespace, GroupRequest.model_validate({"instance": fields, "count": count, "apart": apart})
+        ctx, namespace, GroupRequest.model_validate({"instance": fields, "count": count, "apart": apart}), by=FLEET
     )
     if isinstance(result, Refusal):
         return []

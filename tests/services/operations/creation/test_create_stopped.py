@@ -3,6 +3,7 @@
 import pytest
 from pydantic import ValidationError
 
+from fleet.model.access.actor import FLEET
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import InstanceRequest
 from fleet.services.operations.creation.create import create_instance
@@ -17,13 +18,13 @@ REQUEST = InstanceRequest(name="quiet", cpus=1, memory_mb=64, disk_gb=1, stopped
 
 
 def test_guest_first_boots_at_a_start(site: Outage) -> None:
-    created = create_instance(site.context, "system", REQUEST)
+    created = create_instance(site.context, "system", REQUEST, by=FLEET)
 
     assert site.carry_out(created.operation_id) == "done"
     assert (site.instance(created.uuid).state, site.states(created.node)) == ("stopped", {"quiet": "shut_off"})
     assert site.differences() == []
 
-    site.carry_out(change_power(site.context, created.uuid, None, OperationKind.START).operation_id)
+    site.carry_out(change_power(site.context, created.uuid, None, OperationKind.START, by=FLEET).operation_id)
     assert (site.instance(created.uuid).state, site.states(created.node)) == ("running", {"quiet": "running"})
 
 
@@ -31,10 +32,10 @@ def test_guest_first_boots_at_a_start(site: Outage) -> None:
     ("was_started", "state", "domain"), [(False, "stopped", "shut_off"), (True, "running", "running")]
 )
 def test_evacuation_boots_it_only_if_it_was_started(site: Outage, was_started: bool, state: str, domain: str) -> None:
-    created = create_instance(site.context, "system", REQUEST)
+    created = create_instance(site.context, "system", REQUEST, by=FLEET)
     if was_started:
         site.carry_out(created.operation_id)
-        site.carry_out(change_power(site.context, created.uuid, None, OperationKind.START).operation_id)
+        site.carry_out(change_power(site.context, created.uuid, None, OperationKind.START, by=FLEET).operation_id)
 
     site.run(site.evacuate(created.node, rebuild=True))
 

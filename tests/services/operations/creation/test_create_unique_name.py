@@ -8,6 +8,7 @@ from fleet.ledger.apply import apply
 from fleet.ledger.capacity import admission
 from fleet.ledger.plan import Postponed
 from fleet.ledger.records.access import namespaces
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import NameTaken
 from fleet.model.request import InstanceRequest
 from fleet.services.explaining.explain import explain
@@ -35,12 +36,12 @@ def test_name_is_taken_only_in_its_namespace_and_until_the_delete(db):
     with pytest.raises(NameTaken):
         explain(ctx, fleet_setup.NAMESPACE, request)
     created(ctx, UNIQUE, "other")
-    delete_instance(ctx, first.uuid, None)
+    delete_instance(ctx, first.uuid, None, by=FLEET)
     created(ctx, UNIQUE)
 
 
 def waiting(name, namespace=fleet_setup.NAMESPACE):
-    return WaitingCreate(namespace, InstanceRequest(name=name, cpus=1, memory_mb=64))
+    return WaitingCreate(namespace, InstanceRequest(name=name, cpus=1, memory_mb=64), by=FLEET)
 
 
 def test_only_a_create_whose_name_is_taken_leaves_its_batch(db):

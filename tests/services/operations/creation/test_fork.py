@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from fleet.hypervisor.simulated.state import read_state
+from fleet.model.access.actor import FLEET
 from fleet.model.disks import Disk
 from fleet.model.errors import Conflict
 from fleet.model.instances.sizes import Size
@@ -45,7 +46,7 @@ def test_later_operation_on_the_source_waits(rig: Rig, kind: str) -> None:
     source = running(rig, "n1", tags={"role": "db"})
     copy = forked(rig, source)
     later = {
-        "delete": lambda: delete_instance(rig.context, source, None).operation_id,
+        "delete": lambda: delete_instance(rig.context, source, None, by=FLEET).operation_id,
         "migrate": lambda: begin(rig, source, "n2"),
         "fork": lambda: forked(rig, source).operation_id,
     }[kind]()
@@ -75,8 +76,8 @@ def test_cancel_releases_the_charge_before_and_during_the_copy(rig: Rig) -> None
     source = running(rig, "n1")
     early, late = forked(rig, source), forked(rig, source)
 
-    cancel(rig.context, rig.operation(early.operation_id))
-    rig.carry_out(late.operation_id, progressed=lambda uuid: cancel(rig.context, rig.operation(uuid)))
+    cancel(rig.context, rig.operation(early.operation_id), by=FLEET)
+    rig.carry_out(late.operation_id, progressed=lambda uuid: cancel(rig.context, rig.operation(uuid), by=FLEET))
 
     assert_undone(rig, early, "cancelled")
     assert_undone(rig, late, "cancelled")
@@ -85,8 +86,8 @@ def test_cancel_releases_the_charge_before_and_during_the_copy(rig: Rig) -> None
 def test_fork_copies_no_larger_disk_than_it_is_charged_for(rig: Rig) -> None:
     source = running(rig, "n1")
     early, request = forked(rig, source), fork_request(rig.instance(source), "late")
-    resize = resize_instance(rig.context, source, {"disk_gb": 50})
-    late = fork(rig.context, source, request)
+    resize = resize_instance(rig.context, source, {"disk_gb": 50}, by=FLEET)
+    late = fork(rig.context, source, request, by=FLEET)
 
     results = [rig.carry_out(one.operation_id) for one in (early, resize, late)]
 
@@ -99,13 +100,13 @@ def test_fork_copies_no_larger_disk_than_it_is_charged_for(rig: Rig) -> None:
 def test_fork_gets_the_size_that_an_earlier_resize_leaves(rig: Rig, change: dict[str, int], ending: str) -> None:
     before = Size(cpus=2, memory_mb=256, disk_gb=2)
     source = running(rig, "n1", **before._asdict())
-    resize = resize_instance(rig.context, source, change).operation_id
+    resize = resize_instance(rig.context, source, change, by=FLEET).operation_id
     copy = forked(rig, source)
 
     if ending == "done":
         rig.carry_out(resize)
     elif ending == "cancelled":
-        cancel(rig.context, rig.operation(resize))
+        cancel(rig.context, rig.operation(resize), by=FLEET)
     else:
         execute(rig.db, "UPDATE operations SET deadline_at = 1 WHERE kind = 'resize'")
         end_overdue(rig.db)
@@ -119,7 +120,7 @@ def test_fork_ignores_a_later_resize(rig: Rig) -> None:
     size = Size(cpus=2, memory_mb=256, disk_gb=2)
     source = running(rig, "n1", **size._asdict())
     copy = forked(rig, source)
-    resize_instance(rig.context, source, {"cpus": 1, "disk_gb": 3})
+    resize_instance(rig.context, source, {"cpus": 1, "disk_gb": 3}, by=FLEET)
 
     assert rig.carry_out(copy.operation_id) is WorkResult.DONE
     assert_sizes(rig, copy.uuid, size)
@@ -156,11 +157,11 @@ def assert_has_disks(rig: Rig, uuid: str, disks: tuple[Disk, ...]) -> None:
 @pytest.mark.parametrize("change", CHANGES)
 def test_fork_gets_the_disks_that_an_earlier_change_leaves(rig: Outage, change, *, is_cancelled: bool) -> None:
     source = with_disks(rig)
-    earlier = change_disk(rig.context, source, None, change).operation_id
+    earlier = change_disk(rig.context, source, None, change, by=FLEET).operation_id
     copy = forked(rig, source)
 
     if is_cancelled:
-        cancel(rig.context, rig.operation(earlier))
+        cancel(rig.context, rig.operation(earlier), by=FLEET)
     else:
         assert rig.carry_out(earlier) is WorkResult.DONE
 
@@ -172,7 +173,7 @@ def test_fork_gets_the_disks_that_an_earlier_change_leaves(rig: Outage, change, 
 def test_later_change_of_a_disk_waits_for_the_fork(rig: Outage, change) -> None:
     source = with_disks(rig)
     copy = forked(rig, source)
-    later = change_disk(rig.context, source, None, change).operation_id
+    later = change_disk(rig.context, source, None, change, by=FLEET).operation_id
 
     assert rig.carry_out(later) is WorkResult.WAITS
     assert rig.carry_out(copy.operation_id) is WorkResult.DONE
@@ -182,7 +183,7 @@ def test_later_change_of_a_disk_waits_for_the_fork(rig: Outage, change) -> None:
 def test_disk_that_is_added_while_the_fork_is_placed_is_charged_too(rig: Outage, monkeypatch) -> None:
     def add_first(*arguments):
         monkeypatch.setattr(forking, "place_new", place_new)
-        rig.carry_out(change_disk(rig.context, source, None, CHANGES[0]).operation_id)
+        rig.carry_out(change_disk(rig.context, source, None, CHANGES[0], by=FLEET).operation_id)
         return place_new(*arguments)
 
     source = with_disks(rig)
@@ -200,15 +201,15 @@ def test_full_pool_needs_force_and_an_undo_cleans_every_pool(rig: Outage) -> Non
     files = read_state(rig.driver("n1").path).data_files
     rig.publish(storage_pools={"bulk": {"total_gb": 1, "foreign_gb": 0}})
     request = fork_request(rig.instance(source))
-    assert isinstance(fork(rig.context, source, request), Refusal)
+    assert isinstance(fork(rig.context, source, request, by=FLEET), Refusal)
 
-    copy = fork(rig.context, source, request, force=True)
+    copy = fork(rig.context, source, request, force=True, by=FLEET)
     assert rig.differences() == []
 
     def cancel_after_copy(point: str) -> None:
         if point == "worker_after_hypervisor_copy_disk":
             assert read_state(rig.driver("n1").path).data_files != files
-            cancel(rig.context, rig.operation(copy.operation_id))
+            cancel(rig.context, rig.operation(copy.operation_id), by=FLEET)
 
     rig.carry_out(copy.operation_id, fault=cancel_after_copy)
     assert_undone(rig, copy, "cancelled")

@@ -9,6 +9,7 @@ import pytest
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes.samples import set_scheduling
 from fleet.ledger.records import instances, operations
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict
 from fleet.model.instances.instance_group import GroupRequest
 from fleet.model.request import Reason
@@ -44,7 +45,7 @@ def test_fork_lacks_the_tag_that_keeps_its_source_apart(
     member = group.member().stored()
     source = running(ctx, {"tags": member["tags"], "placement_rules": member.get("placement_rules", [])})
 
-    forked = made(fork(ctx, source.uuid, fork_request(instances.get(db, source.uuid))))
+    forked = made(fork(ctx, source.uuid, fork_request(instances.get(db, source.uuid)), by=FLEET))
 
     assert instances.get(db, forked.uuid).tags == inherited
     assert not forked.warnings
@@ -55,7 +56,9 @@ def test_fork_uses_source_node_and_skips_stages(db: Database, ctx: Context) -> N
     source = running(ctx, apart("db"))
     placement_setup.node(db, ctx, "b", {"tier": "gold"})
 
-    forked = made(fork(ctx, source.uuid, body(name="copy", **apart("db"), placement={"labels": {"tier": "gold"}})))
+    forked = made(
+        fork(ctx, source.uuid, body(name="copy", **apart("db"), placement={"labels": {"tier": "gold"}}), by=FLEET)
+    )
     assert forked.node == "a"
     view = instances.get(db, forked.uuid)
     assert view is not None
@@ -87,14 +90,14 @@ def test_oversized_fork_is_refused_and_forced_fork_is_recorded(db: Database, ctx
     source = running(ctx, {"cpus": 2})
     placement_setup.node(db, ctx, "b")
 
-    refusal = refused(fork(ctx, source.uuid, body(cpus=2)))
+    refusal = refused(fork(ctx, source.uuid, body(cpus=2), by=FLEET))
     assert (refusal.code, refusal.stage) == ("out_of_capacity", "capacity_guard")
     assert refusal.extra["dimensions"] == {"cpus": 1}
     assert reschedule_setup.assert_replays(ctx, refusal.decision_id).outcome == "refused"
     assert fleet_setup.used(db, a) == (2, 64, 0, 1)
     fleet_setup.assert_exact(db)
 
-    forced = made(fork(ctx, source.uuid, body(cpus=2), force=True))
+    forced = made(fork(ctx, source.uuid, body(cpus=2), force=True, by=FLEET))
     assert forced.node == "a"
     (event,) = fleet_setup.events_of(db, FORCED)
     assert (event["object_id"], event["level"]) == (forced.uuid, "warning")
@@ -110,13 +113,13 @@ def test_oversized_fork_is_refused_and_forced_fork_is_recorded(db: Database, ctx
 def test_fork_on_ineligible_node_is_refused_unless_forced(db: Database, ctx: Context, scheduling: str) -> None:
     placement_setup.node(db, ctx, "a")
     source = running(ctx, {})
-    set_scheduling(db, "a", scheduling)
+    set_scheduling(db, "a", scheduling, by=FLEET)
 
-    refusal = refused(fork(ctx, source.uuid, body()))
+    refusal = refused(fork(ctx, source.uuid, body(), by=FLEET))
     assert refusal.code == "pin_ineligible"
     assert refusal.detail.startswith("node a is not eligible")
     assert scheduling in refusal.detail
-    assert made(fork(ctx, source.uuid, body(), force=True)).node == "a"
+    assert made(fork(ctx, source.uuid, body(), force=True, by=FLEET)).node == "a"
     fleet_setup.assert_exact(db)
 
 
@@ -126,8 +129,8 @@ def test_hard_claim_applies_to_forks(db: Database) -> None:
     fleet_setup.claim(db, limit=(1, 1024, 10))
     source = running(ctx, {})
 
-    assert refused(fork(ctx, source.uuid, body())).code == "claim_exceeded"
-    made(fork(ctx, source.uuid, body(), force=True))
+    assert refused(fork(ctx, source.uuid, body(), by=FLEET)).code == "claim_exceeded"
+    made(fork(ctx, source.uuid, body(), force=True, by=FLEET))
     assert fleet_setup.cluster(db)["overage_cpus"] == 1
     fleet_setup.assert_exact(db)
 
@@ -137,8 +140,8 @@ def test_retried_fork_gets_first_response(db: Database, ctx: Context) -> None:
     source = running(ctx, {})
     key = RetryKey(namespace=fleet_setup.NAMESPACE, key="k", digest="d")
 
-    first = made(fork(ctx, source.uuid, body(), retry_key=key))
-    assert fork(ctx, source.uuid, body(), retry_key=key) == first
+    first = made(fork(ctx, source.uuid, body(), retry_key=key, by=FLEET))
+    assert fork(ctx, source.uuid, body(), retry_key=key, by=FLEET) == first
     assert fleet_setup.used(db, a)[3] == 2
 
 
@@ -146,12 +149,12 @@ def test_creating_or_moving_instance_cannot_be_forked(db: Database, ctx: Context
     placement_setup.node(db, ctx, "a")
     draft = placement_setup.created(ctx, {})
     with pytest.raises(Conflict, match="creating"):
-        fork(ctx, draft.uuid, body())
+        fork(ctx, draft.uuid, body(), by=FLEET)
     reschedule_setup.runs(ctx, draft.uuid)
     placement_setup.node(db, ctx, "b")
     reschedule_setup.chosen(choose_destination(ctx, draft.uuid, reason=Reason.MIGRATE))
     with pytest.raises(Conflict, match="moved"):
-        fork(ctx, draft.uuid, body())
+        fork(ctx, draft.uuid, body(), by=FLEET)
 
 
 def test_concurrent_forks_never_exceed_limit(maria: Database, mariadb_ledger_url: str) -> None:
@@ -159,7 +162,7 @@ def test_concurrent_forks_never_exceed_limit(maria: Database, mariadb_ledger_url
     a = placement_setup.node(maria, ctx, "a", cpus=4)
     source = running(ctx, {})
     with rule_setup.racing(mariadb_ledger_url, 6) as racers:
-        outcomes = racers.run(lambda own, _at: fork(own, source.uuid, body()))
+        outcomes = racers.run(lambda own, _at: fork(own, source.uuid, body(), by=FLEET))
 
     placed = [one for one in outcomes if isinstance(one, Created)]
     assert len(placed) <= 3

@@ -5,6 +5,7 @@ import pytest
 from fleet.ledger.networks import changes
 from fleet.ledger.nodes import abilities
 from fleet.ledger.records.access import namespaces
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Forbidden, InvalidRequest
 from fleet.model.request import InstanceRequest, Reason
 from fleet.services.explaining.explain import explain, explain_again
@@ -58,7 +59,7 @@ def test_other_namespace_is_refused_in_create_dry_run_and_count(ctx, way):
 @pytest.mark.parametrize("way", ["raw name", "default"])
 def test_restriction_after_the_decision_refuses(db, ctx, way):
     late = overtaken(ctx, lambda: define(process(db), namespaces=["shop"]))
-    creates = [WaitingCreate(NAMESPACE, InstanceRequest(cpus=1, memory_mb=64, **WAYS[way]))] * 2
+    creates = [WaitingCreate(NAMESPACE, InstanceRequest(cpus=1, memory_mb=64, **WAYS[way]), by=FLEET)] * 2
 
     for alone in create_batch(late, creates):
         with pytest.raises(Forbidden):
@@ -74,7 +75,7 @@ def test_vlan_is_open_to_tenants_only_while_it_has_a_record(db, ctx):
     created(ctx, VLAN)
     with pytest.raises(InvalidRequest, match="twice"):
         create(ctx, networks=["prod", "trunk-20"])
-    changes.delete(db, "prod")
+    changes.delete(db, "prod", by=FLEET)
     with pytest.raises(Forbidden):
         create(ctx, VLAN)
 
@@ -102,7 +103,7 @@ def test_fork_waiting_create_and_unbegun_create_meet_a_later_restriction(db, ctx
 
     assert stored(ctx, waiting).state == "pending"
     with pytest.raises(Forbidden, match="create an instance from it with --network"):
-        fork(ctx, source.uuid, fork_request(stored(ctx, source)), force=True)
+        fork(ctx, source.uuid, fork_request(stored(ctx, source)), force=True, by=FLEET)
     assert "not open" in joining.why_closed(ctx, stored(ctx, unbegun))
 
 
@@ -176,7 +177,7 @@ def test_bridge_is_open_to_a_tenant_only_while_it_is_granted(db, ctx):
     define(process(db), namespaces=[NAMESPACE])
     assert stored(ctx, created(ctx)).request["networks"] == ["lan"]
 
-    changes.delete(db, "prod")
+    changes.delete(db, "prod", by=FLEET)
     for way in ("raw name", "default"):
         with pytest.raises(Forbidden, match="not open to namespace tenant"):
             create(ctx, WAYS[way])
@@ -202,7 +203,7 @@ def test_pinned_create_and_fork_take_the_network_of_their_own_node(ctx):
     host(ctx, "b", "wide")
 
     source = running(ctx, {"placement": {"node": "b"}})
-    copy = fork(ctx, source.uuid, fork_request(stored(ctx, source)))
+    copy = fork(ctx, source.uuid, fork_request(stored(ctx, source)), by=FLEET)
 
     assert ["networks" in stored(ctx, made).request for made in (source, copy)] == [False, False]
     assert stored(ctx, created(ctx, {"placement": {"node": "a"}})).request["networks"] == ["nat"]
@@ -221,4 +222,4 @@ def test_guest_keeps_a_bridge_that_has_been_closed_but_moves_onto_no_other(db, c
     assert [networks_sent(ctx, guest, to) for to in ("same", "second", "other")] == [["lan"], ["lan"], []]
     assert moved_networks.of_new_domain(db, stored(ctx, guest), "other") == ("lan",)
     with pytest.raises(Forbidden, match="a fork joins"):
-        fork(ctx, guest.uuid, fork_request(stored(ctx, guest)))
+        fork(ctx, guest.uuid, fork_request(stored(ctx, guest)), by=FLEET)

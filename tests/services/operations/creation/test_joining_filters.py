@@ -4,6 +4,7 @@ import pytest
 from pydantic import ValidationError
 
 from fleet.ledger.records.access import namespaces
+from fleet.model.access.actor import FLEET
 from fleet.model.networks.interfaces import interfaces_of
 from fleet.model.request import InstanceRequest, Reason
 from fleet.services.explaining.explain import explain_again
@@ -66,7 +67,7 @@ def test_fork_of_an_unfiltered_guest_gets_it(ctx):
     source = running(ctx, {})
     offer(ctx, "a", "nat")
 
-    copy = fork(ctx, source.uuid, fork_request(stored(ctx, source)))
+    copy = fork(ctx, source.uuid, fork_request(stored(ctx, source)), by=FLEET)
 
     assert (filters(ctx, source), filters(ctx, copy)) == ([False], [True])
 

@@ -3,6 +3,7 @@
 import pytest
 
 from fleet.ledger.records import images, instances
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict, InvalidRequest, NoSuch
 from fleet.model.image import Firmware, ImageFormat
 from fleet.model.instances.instance_group import GroupRequest
@@ -103,10 +104,12 @@ def test_redirected_create_keeps_its_needs(ctx):
 
 def test_batch_and_group_hold_the_cdrom_for_each_instance(ctx):
     bodies = (BOX, BOX | {"cdroms": ["modern"]}, {"image": "debian"}, {"image": "installer"})
-    creates = [WaitingCreate(NAMESPACE, InstanceRequest.model_validate(SMALL | body), None) for body in bodies]
+    creates = [
+        WaitingCreate(NAMESPACE, InstanceRequest.model_validate(SMALL | body), None, by=FLEET) for body in bodies
+    ]
 
     *made, alone = create_batch(ctx, creates)
-    create_group(ctx, NAMESPACE, GroupRequest.model_validate({"instance": SMALL | BOX, "count": 2}))
+    create_group(ctx, NAMESPACE, GroupRequest.model_validate({"instance": SMALL | BOX, "count": 2}), by=FLEET)
 
     assert [type(one) for one in made] == [Created] * 3
     assert stored(ctx, made[0]).request["virtual_hardware"] == INSTALLER
@@ -123,7 +126,7 @@ def test_waiting_create_holds_its_cdrom(ctx, monkeypatch):
     made = created(ctx, BOX | in_rack, wait_for_capacity_seconds=600)
     assert made.state == "pending"
     with pytest.raises(Conflict):
-        images.remove(ctx.database, "installer")
+        images.remove(ctx.database, "installer", by=FLEET)
 
     node(ctx.database, ctx, "b", {"rack": "1"})
     ctx.views.refresh()
@@ -134,13 +137,15 @@ def test_waiting_create_holds_its_cdrom(ctx, monkeypatch):
 
 def test_removal_during_the_placement_wins(ctx):
     with pytest.raises(NoSuch, match="image"):
-        create(overtaken(ctx, lambda: images.remove(ctx.database, "installer")), BOX)
+        create(overtaken(ctx, lambda: images.remove(ctx.database, "installer", by=FLEET)), BOX)
 
     assert rows(ctx.database, "SELECT uuid FROM instances") == rows(ctx.database, "SELECT 1 FROM charges") == []
 
 
 def update(ctx, made, **hardware):
-    return update_instance(ctx, made.uuid, None, InstanceUpdate.model_validate({"virtual_hardware": hardware}))
+    return update_instance(
+        ctx, made.uuid, None, InstanceUpdate.model_validate({"virtual_hardware": hardware}), by=FLEET
+    )
 
 
 def test_tablet_can_be_added_and_taken_away(ctx):

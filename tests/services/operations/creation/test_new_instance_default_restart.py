@@ -3,6 +3,7 @@
 import pytest
 
 from fleet.ledger.records import instances
+from fleet.model.access.actor import FLEET
 from fleet.model.request import InstanceRequest
 from fleet.services.operations.creation.create_batch import WaitingCreate, create_batch
 from tests.support.ledger.fleet_setup import NAMESPACE
@@ -29,7 +30,7 @@ def policy(site, uuid):
 )
 def test_create_alone_and_in_a_batch(site, fields, expected):
     alone = site.call("POST", "/instances", **SMALL, **fields)["uuid"]
-    waiting = WaitingCreate(NAMESPACE, InstanceRequest.model_validate(SMALL | fields), None)
+    waiting = WaitingCreate(NAMESPACE, InstanceRequest.model_validate(SMALL | fields), None, by=FLEET)
     results = create_batch(site.ctx, [waiting, waiting])
     batched = [(result() if callable(result) else result).uuid for result in results]
 

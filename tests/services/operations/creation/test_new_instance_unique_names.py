@@ -9,6 +9,7 @@ from fleet.ledger import plan_rows, updates
 from fleet.ledger.records import instances
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.instance_queries import instance_names
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import Domain, DomainState
 from fleet.model.errors import NameTaken
 from fleet.model.instances.instance_group import GroupRequest
@@ -64,12 +65,12 @@ def source(site):
 
 
 WAYS = {
-    "create": lambda ctx, _: create_instance(ctx, NAMESPACE, REQUEST),
+    "create": lambda ctx, _: create_instance(ctx, NAMESPACE, REQUEST, by=FLEET),
     "external": lambda ctx, _: create(ctx, name=TAKEN, external=True),
     "pending": lambda ctx, _: create(ctx, name=TAKEN, cpus=1000, wait_for_capacity_seconds=60),
-    "make room": lambda ctx, _: make_room.create(ctx, NAMESPACE, REQUEST),
-    "group": lambda ctx, _: create_group(ctx, NAMESPACE, GROUP),
-    "fork": lambda ctx, source: fork(ctx, source.uuid, fork_request(source, TAKEN)),
+    "make room": lambda ctx, _: make_room.create(ctx, NAMESPACE, REQUEST, by=FLEET),
+    "group": lambda ctx, _: create_group(ctx, NAMESPACE, GROUP, by=FLEET),
+    "fork": lambda ctx, source: fork(ctx, source.uuid, fork_request(source, TAKEN), by=FLEET),
 }
 DRY_RUNS = {
     "create": lambda ctx: explain(ctx, NAMESPACE, InstanceRequest(name=TAKEN, unique_name=True, **SIZE)),
@@ -121,7 +122,7 @@ def test_question_about_a_successor_is_answered_with_a_warning(site):
 
 
 def test_creates_without_a_name_get_one_each(site):
-    nameless = [WaitingCreate(NAMESPACE, InstanceRequest(**SIZE))] * 2
+    nameless = [WaitingCreate(NAMESPACE, InstanceRequest(**SIZE), by=FLEET)] * 2
     made = [created(site.ctx), *create_batch(site.ctx, nameless)]
     created(site.ctx, name="instance")
 
@@ -131,7 +132,7 @@ def test_creates_without_a_name_get_one_each(site):
 
 def test_batch_admits_a_name_once_in_each_namespace(site):
     namespaces.ensure(site.db, "other")
-    creates = [WaitingCreate(namespace, REQUEST) for namespace in (NAMESPACE, "other", NAMESPACE)]
+    creates = [WaitingCreate(namespace, REQUEST, by=FLEET) for namespace in (NAMESPACE, "other", NAMESPACE)]
 
     first, of_other, second = create_batch(site.ctx, creates)
 
@@ -155,7 +156,7 @@ def test_retry_with_its_key_gets_the_first_answer(site, is_overlapping):
     answers = []
 
     def send(ctx=site.ctx):
-        answers.append(create_instance(ctx, NAMESPACE, REQUEST, key).uuid)
+        answers.append(create_instance(ctx, NAMESPACE, REQUEST, key, by=FLEET).uuid)
 
     if is_overlapping:
         send(overtaken(site.ctx, send))
@@ -167,7 +168,7 @@ def test_retry_with_its_key_gets_the_first_answer(site, is_overlapping):
 
 
 def test_name_is_free_when_the_delete_has_ended(site, source):
-    delete_instance(site.ctx, source.uuid, None)
+    delete_instance(site.ctx, source.uuid, None, by=FLEET)
     with pytest.raises(NameTaken, match="until its delete has ended"):
         update(site.ctx, OLD, name=source.name)
 
@@ -181,7 +182,7 @@ def test_adoption_is_refused_before_the_domain_is_marked(site):
     site.driver.put(FOREIGN)
 
     with pytest.raises(NameTaken, match="--name NAME"):
-        adopt(site.ctx, "a", TAKEN, namespace=NAMESPACE)
+        adopt(site.ctx, "a", TAKEN, namespace=NAMESPACE, by=FLEET)
 
     assert [domain.owned for domain in site.driver.domains() if domain.uuid == FOREIGN.uuid] == [False]
 
@@ -195,8 +196,8 @@ def test_adoption_that_loses_its_name_meanwhile_can_be_repeated_with_another(sit
         return site.ctx.ask(node_id, question)
 
     with pytest.raises(NameTaken):
-        adopt(replace(site.ctx, ask=ask), "a", TAKEN, namespace=NAMESPACE)
-    adopt(site.ctx, "a", FOREIGN.uuid, name="old", namespace=NAMESPACE)
+        adopt(replace(site.ctx, ask=ask), "a", TAKEN, namespace=NAMESPACE, by=FLEET)
+    adopt(site.ctx, "a", FOREIGN.uuid, name="old", namespace=NAMESPACE, by=FLEET)
 
     assert names(site.db) == ["mail", "old", TAKEN]
 

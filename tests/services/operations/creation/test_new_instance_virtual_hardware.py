@@ -2,6 +2,7 @@
 
 import pytest
 
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict, InvalidRequest
 from fleet.model.image import Firmware, ImageFormat
 from fleet.model.instances.update import InstanceUpdate
@@ -40,7 +41,9 @@ def without(*features):
 
 
 def update(ctx, made, **virtual_hardware):
-    return update_instance(ctx, made.uuid, None, InstanceUpdate.model_validate({"virtual_hardware": virtual_hardware}))
+    return update_instance(
+        ctx, made.uuid, None, InstanceUpdate.model_validate({"virtual_hardware": virtual_hardware}), by=FLEET
+    )
 
 
 def test_system_fills_in_only_what_the_request_leaves_out(ctx):

@@ -11,6 +11,7 @@ from fleet.agent.base.drivers import IMAGES_FOLDER
 from fleet.ledger.capacity import gpus
 from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.records import events, images
+from fleet.model.access.actor import FLEET
 from fleet.model.hardware.gpu_report import CardHolder
 from fleet.model.hardware.hardware import HardwareOffer
 from fleet.model.image import Image, ImageFile, ImageFormat
@@ -73,7 +74,7 @@ def test_guest_in_huge_pages_needs_no_ordinary_memory(rig: Rig, host: Host) -> N
 
 
 def test_image_needs_room_only_until_node_has_it(rig: Rig, host: Host) -> None:
-    images.add(rig.db, IMAGE)
+    images.add(rig.db, IMAGE, by=FLEET)
     assert finding(rig, host, image="small")["reason"] == "below_blobs_reservation"
     (rig.folder / IMAGES_FOLDER).mkdir()
     (rig.folder / IMAGES_FOLDER / f"{IMAGE.file.sha256}.raw").write_bytes(b"boot")
@@ -81,7 +82,7 @@ def test_image_needs_room_only_until_node_has_it(rig: Rig, host: Host) -> None:
 
 
 def test_image_in_the_pool_needs_no_room(rig: Rig, host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
-    images.add(rig.db, IMAGE)
+    images.add(rig.db, IMAGE, by=FLEET)
     monkeypatch.setattr(type(rig.driver("n1")), "needs_image", lambda *_: False)
     assert finding(rig, host, image="small") == {}
 
@@ -93,7 +94,7 @@ def test_missing_instances_folder_redirects_create(rig: Rig, host: Host) -> None
 
 def test_gpu_must_be_on_pci_bus_and_free(rig: Rig, host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("n1", "n2"):
-        node_registry.update(rig.db, name, {"gpu_count": 3})
+        node_registry.update(rig.db, name, {"gpu_count": 3}, by=FLEET)
     monkeypatch.setattr(
         gpus, "held_by", lambda *_: {"GPU-1": gpus.BoundUnit(missing=False, pci_address="0000:3b:00.0")}
     )

@@ -14,6 +14,7 @@ from fleet.ledger.records.access import ceilings, namespaces
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.snapshots import disk_snapshots, saved_guests
 from fleet.ledger.records.snapshots.disk_snapshots import Adding
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict, Forbidden, InvalidRequest, NameTaken
 from fleet.model.image import Firmware
 from fleet.model.instances.identity import cloud_init_id, earlier_cloud_init_id
@@ -91,7 +92,7 @@ def last_snapshot(ctx, made, **options):
 
 
 def back(ctx, snapshot, *, is_admin=True, **options):
-    result = recreate(ctx, snapshot, is_admin=is_admin, **options)
+    result = recreate(ctx, snapshot, is_admin=is_admin, by=FLEET, **options)
     assert isinstance(result, Recreated), result
     return result
 
@@ -118,7 +119,7 @@ def test_everything_returns_twice_and_later_defaults_do_not_apply(ctx):
     first = web(ctx, settings)
     before = stored(ctx, first).request
     old_interfaces = interfaces(ctx, first)
-    cluster_config.store(ctx.database, "DEFAULT_RESTART", "on-failure")
+    cluster_config.store(ctx.database, "DEFAULT_RESTART", "on-failure", by=FLEET)
     made = first
     for _ in range(2):
         result = back(ctx, last_snapshot(ctx, made))
@@ -220,7 +221,7 @@ def test_only_the_admin_gets_floating_addresses_and_unfiltered_interfaces_back(c
     define(ctx, on="dmz", name="edge", subnet="198.51.100.0/24", range="198.51.100.10-198.51.100.12", filter=True)
     made = web(ctx, networks=["prod", "edge"])
     update = InstanceUpdate(floating_addresses={"prod": ["192.0.2.99"]}, filters={"edge": False})
-    update_instance(ctx, made.uuid, None, update)
+    update_instance(ctx, made.uuid, None, update, by=FLEET)
 
     result = back(ctx, last_snapshot(ctx, made), is_admin=is_admin)
 
@@ -235,7 +236,7 @@ def test_network_that_a_recreated_guest_joins_later_is_filtered(ctx):
     made = back(ctx, last_snapshot(ctx, web(ctx, networks=["dmz"]))).created
     set_state(ctx, made, "stopped")
 
-    update_instance(ctx, made.uuid, NAMESPACE, InstanceUpdate(networks=["dmz", "prod"]))
+    update_instance(ctx, made.uuid, NAMESPACE, InstanceUpdate(networks=["dmz", "prod"]), by=FLEET)
 
     assert interfaces(ctx, made)[1].filtered
 
@@ -358,7 +359,7 @@ def test_discs_return_unless_their_iso_was_removed(ctx, is_name_reused):
     add_iso(db, "drivers", size_bytes=0)
     add_iso(db, "live", size_bytes=0)
     snapshot = last_snapshot(ctx, web(ctx, cdroms=["drivers", "live"]))
-    images.remove(db, "drivers")
+    images.remove(db, "drivers", by=FLEET)
     if is_name_reused:
         add_iso(db, "drivers", size_bytes=0)
 
@@ -370,7 +371,7 @@ def test_discs_return_unless_their_iso_was_removed(ctx, is_name_reused):
 
 def test_empty_drives_are_told_from_drives_that_were_not_saved(ctx):
     snapshot = last_snapshot(ctx, web(ctx, virtual_hardware={"drives": True}))
-    assert prepared(ctx, snapshot, name=None, is_admin=True).not_restored == []
+    assert prepared(ctx, snapshot, name=None, is_admin=True, by=FLEET).not_restored == []
 
     saved = saved_guests.get(ctx.database, snapshot.uuid)
     older = replace(saved, request=without_fields(saved.request, {"cdroms"}))
@@ -409,7 +410,7 @@ def test_only_in_a_trial_a_guest_stays_on_its_kind_of_node(db, other_labels, lab
     register(db, "b", backend="simulated", labels=other_labels)
     snapshot = replace(last_snapshot(ctx, made), operation_uuid=made.operation_id)
 
-    recreation = prepared(ctx, snapshot, name=None, is_admin=True)
+    recreation = prepared(ctx, snapshot, name=None, is_admin=True, by=FLEET)
 
     assert recreation.new.instance.request.placement.labels == labels
 
@@ -428,6 +429,8 @@ def test_smbios_uuid_returns_with_its_machine_and_reaches_no_copy(ctx):
     assert (copy.virtual_hardware.serial, copy.virtual_hardware.smbios_uuid) == ("42", "")
     assert returned.virtual_hardware.smbios_uuid == uuid
     with pytest.raises(Forbidden, match="SMBIOS UUID"):
-        update_instance(ctx, copy.uuid, copy.namespace, InstanceUpdate.model_validate({"virtual_hardware": hardware}))
+        update_instance(
+            ctx, copy.uuid, copy.namespace, InstanceUpdate.model_validate({"virtual_hardware": hardware}), by=FLEET
+        )
     with pytest.raises(InvalidRequest, match="group cannot share"):
         GroupRequest(instance=InstanceRequest(cpus=1, memory_mb=64, virtual_hardware=hardware), count=2).member()

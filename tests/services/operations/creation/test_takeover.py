@@ -10,6 +10,7 @@ from fleet.ledger.checks.verify import verify
 from fleet.ledger.networks import addresses
 from fleet.ledger.records import instances, operations
 from fleet.ledger.records.instance_queries import identities
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import DomainState
 from fleet.model.errors import AddressTaken, Conflict, InvalidRequest, NameTaken
 from fleet.model.lifecycle import OperationKind
@@ -49,7 +50,7 @@ def test_third_guest_with_the_mac_address_is_still_a_duplicate(site):
     site.replaced()
     (old,) = (domain for domain in site.driver.domains() if domain.uuid == OLD)
     site.driver.put(replace(old, uuid=site.ctx.new_uuid(), name="copy", hypervisor_name="", owned=False, adopted=False))
-    adopt(site.ctx, "a", "copy", namespace=NAMESPACE)
+    adopt(site.ctx, "a", "copy", namespace=NAMESPACE, by=FLEET)
     address_list.complete(site.db)
 
     assert [found.address for found in duplicate_addresses.known(site.db)] == [MAC]
@@ -60,7 +61,7 @@ def test_adopted_guest_starts_again_once_its_successor_is_gone(site):
     uuid = site.replaced()
     with pytest.raises(Conflict, match="has replaced this adopted guest"):
         site.power(OLD, "start")
-    delete_instance(site.ctx, uuid, None)
+    delete_instance(site.ctx, uuid, None, by=FLEET)
     with pytest.raises(Conflict, match="has not removed it yet"):
         site.power(OLD, "start")
 
@@ -121,7 +122,7 @@ def test_refused_create_leaves_the_adopted_guest_as_it_was(site):
 
 
 def test_start_just_before_the_transaction_refuses_the_takeover(site):
-    ctx = overtaken(site.ctx, lambda: power.change_power(site.ctx, OLD, None, OperationKind.START))
+    ctx = overtaken(site.ctx, lambda: power.change_power(site.ctx, OLD, None, OperationKind.START, by=FLEET))
 
     with pytest.raises(Conflict, match="unfinished start"):
         site.take_over(ctx)
@@ -141,7 +142,7 @@ def test_start_that_was_checked_just_before_the_takeover_fails_at_its_worker(sit
         return submit(*arguments)
 
     monkeypatch.setattr(power, "submit", submit_late)
-    start = power.change_power(site.ctx, OLD, None, OperationKind.START).operation_id
+    start = power.change_power(site.ctx, OLD, None, OperationKind.START, by=FLEET).operation_id
     carry_out(site.worker, start)
 
     assert "has replaced this adopted guest" in operations.get(site.db, start).error

@@ -15,6 +15,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records import instances, operations
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.requests import waiting
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import RateLimited
 from fleet.model.lifecycle import InstanceState
 from fleet.model.request import InstanceRequest
@@ -63,7 +64,7 @@ def test_oldest_that_fits_is_placed_first(db: Database) -> None:
     assert instances.listing(db, None, 9, state=InstanceState.CREATING) == []
     assert metrics_queries.read(db).instances == {"pending": 3, "running": 2}
 
-    delete_instance(ctx, fillers[0], None)
+    delete_instance(ctx, fillers[0], None, by=FLEET)
     WaitQueue(placement_setup.process(db)).advance()
 
     assert [view(db, uuid).state for uuid in (large, older, younger)] == ["pending", "creating", "pending"]
@@ -103,7 +104,7 @@ def test_queue_stops_asking_the_ledger_when_the_room_is_gone(db: Database, claim
     ctx, fillers = full(db, claim_enforcement="hard")
     namespaces.ensure(db, "ci")
     uuids = [wait(ctx, namespace="ci", cpus=1 if claimed else 2, memory_mb=64 + n) for n in range(5)]
-    delete_instance(ctx, fillers[0], None)
+    delete_instance(ctx, fillers[0], None, by=FLEET)
     if claimed:
         fleet_setup.claim(db, limit=(1, 999, 0), namespace="ci")
     points: list[str] = []
@@ -126,7 +127,7 @@ def test_expired_instance_is_never_placed(db: Database) -> None:
     ctx, fillers = full(db)
     with time_travel.ago(db, 601):
         uuid = wait(ctx)
-    delete_instance(ctx, fillers[0], None)
+    delete_instance(ctx, fillers[0], None, by=FLEET)
     WaitQueue(ctx).advance()
 
     assert (view(db, uuid).state, view(db, uuid).node) == (InstanceState.ERROR, None)
@@ -134,15 +135,15 @@ def test_expired_instance_is_never_placed(db: Database) -> None:
     limited = placement_setup.context(db, pending_instances_max="1")
     with pytest.raises(RateLimited):
         wait(limited, cpus=4)
-    assert delete_instance(ctx, uuid, None).state == "deleted"
+    assert delete_instance(ctx, uuid, None, by=FLEET).state == "deleted"
     wait(limited, cpus=4)
 
 
 def test_delete_during_the_placement_leaves_no_charge(db: Database) -> None:
     ctx, fillers = full(db)
     uuid = wait(ctx)
-    delete_instance(ctx, fillers[0], None)
-    WaitQueue(placement_setup.overtaken(ctx, lambda: delete_instance(ctx, uuid, None))).advance()
+    delete_instance(ctx, fillers[0], None, by=FLEET)
+    WaitQueue(placement_setup.overtaken(ctx, lambda: delete_instance(ctx, uuid, None, by=FLEET))).advance()
 
     assert (view(db, uuid).state, list(fleet_setup.charged_to(db))) == (InstanceState.DELETED, fillers[1:])
     fleet_setup.assert_exact(db)
@@ -151,7 +152,7 @@ def test_delete_during_the_placement_leaves_no_charge(db: Database) -> None:
 def test_two_reconcilers_place_an_instance_once(db: Database) -> None:
     ctx, fillers = full(db)
     uuid = wait(ctx)
-    delete_instance(ctx, fillers[0], None)
+    delete_instance(ctx, fillers[0], None, by=FLEET)
     WaitQueue(placement_setup.overtaken(ctx, WaitQueue(placement_setup.process(db)).advance)).advance()
 
     assert len(operations.listing(db, 9, instance=uuid)) == 1
@@ -162,7 +163,7 @@ def test_limit_holds_in_a_burst_and_a_retry_gets_its_first_answer(db: Database) 
     ctx, _ = full(db, pending_instances_max="3")
     request = InstanceRequest(cpus=1, memory_mb=64, wait_for_capacity_seconds=600)
     key = RetryKey(namespace=fleet_setup.NAMESPACE, key="k", digest="d")
-    first = create_instance(ctx, key.namespace, request, key)
+    first = create_instance(ctx, key.namespace, request, key, by=FLEET)
 
     def ask(_: int) -> None:
         with suppress(RateLimited):
@@ -171,5 +172,5 @@ def test_limit_holds_in_a_burst_and_a_retry_gets_its_first_answer(db: Database) 
     with ThreadPoolExecutor(6) as pool:
         list(pool.map(ask, range(6)))
 
-    assert create_instance(ctx, key.namespace, request, key) == first
+    assert create_instance(ctx, key.namespace, request, key, by=FLEET) == first
     assert len(waiting.queue(db)) == 3

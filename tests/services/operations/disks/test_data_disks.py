@@ -14,6 +14,7 @@ from fleet.ledger.apply import apply
 from fleet.ledger.capacity import disk_charges
 from fleet.ledger.claims import claim_grants
 from fleet.ledger.records import instances, operations
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.resources import Amounts
 from fleet.model.domains.driver_errors import refused
 from fleet.model.operations.operation import CHANGING_STEP
@@ -137,7 +138,9 @@ def test_hard_claim_refuses_a_growth(site):
 def test_quota_on_a_pool_refuses_an_add(site):
     site.configure("CLAIM_ENFORCEMENT", "hard")
     limits = Amounts(2, 1024, 13)
-    claim_grants.grant(site.db, fleet_setup.NAMESPACE, limits, 3600, uuid=str(uuid4()), resources={"pool/bulk": 25})
+    claim_grants.grant(
+        site.db, fleet_setup.NAMESPACE, limits, 3600, uuid=str(uuid4()), resources={"pool/bulk": 25}, by=FLEET
+    )
 
     site.call("POST", "/disks", 403, name="logs", size_gb=6, pool="bulk")
     site.call("POST", "/disks", name="logs", size_gb=5, pool="bulk")
@@ -155,9 +158,9 @@ def test_growth_that_no_other_node_could_restart_is_refused(site):
 
 def test_two_adds_of_one_size_that_race_are_both_charged(site):
     other = replace(LOGS, name="other")
-    ctx = placement_setup.overtaken(site.ctx, lambda: change_disk(site.ctx, site.uuid, None, AddDisk(other)))
+    ctx = placement_setup.overtaken(site.ctx, lambda: change_disk(site.ctx, site.uuid, None, AddDisk(other), by=FLEET))
 
-    change_disk(ctx, site.uuid, None, AddDisk(LOGS))
+    change_disk(ctx, site.uuid, None, AddDisk(LOGS), by=FLEET)
 
     site.ends_with(DATA, ARCHIVE, other, LOGS)
 

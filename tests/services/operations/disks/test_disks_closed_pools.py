@@ -3,6 +3,7 @@
 import pytest
 
 from fleet.ledger.records.access import namespaces
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Forbidden
 from fleet.model.request import InstanceRequest
 from fleet.services.operations.creation.create_batch import WaitingCreate, create_batch
@@ -29,7 +30,7 @@ def test_tenant_gets_no_instance_in_a_closed_pool(site):
         for path in ("/instances", "/placements/explain"):
             assert CLOSED in site.call("POST", path, 403, **SIZE | fields)["detail"]
     request = InstanceRequest(**SIZE | {"disk_gb": 1})
-    for alone in create_batch(site.ctx, [WaitingCreate(NAMESPACE, request)] * 2):
+    for alone in create_batch(site.ctx, [WaitingCreate(NAMESPACE, request, by=FLEET)] * 2):
         with pytest.raises(Forbidden):
             alone()
 

@@ -12,6 +12,7 @@ from fleet.ledger.plan import Outdated, Plan
 from fleet.ledger.records import instances
 from fleet.ledger.records.history import decisions
 from fleet.ledger.records.instances import InstanceChange
+from fleet.model.access.actor import FLEET
 from fleet.model.instances.sizes import GuestSizes
 from fleet.model.request import InstanceRequest, Reason
 from fleet.services.operations.creation import wait_queue
@@ -65,7 +66,7 @@ def test_setting_applies_only_to_new_disks_that_name_no_pool(site):
     site.call("POST", f"/instances/{old}/disks", name="data", size_gb=3)
     assert site.charged(old) == (1, 3)
     assert site.call("GET", "/placements/capacity?cpus=1&memory_mb=64&disk_gb=40")["fits"] == 2
-    batch = create_batch(site.ctx, [WaitingCreate(NAMESPACE, InstanceRequest(**SIZE))] * 2)
+    batch = create_batch(site.ctx, [WaitingCreate(NAMESPACE, InstanceRequest(**SIZE), by=FLEET)] * 2)
     assert [site.charged(created.uuid) for created in batch] == [(0, 30)] * 2
 
 

@@ -12,6 +12,7 @@ from fleet.ledger.capacity import charges
 from fleet.ledger.checks.verify import verify
 from fleet.ledger.claims import claim_grants
 from fleet.ledger.records import instances, operations
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.resources import Amounts
 from fleet.model.capacity.supply import totals_of
 from fleet.model.domains.driver_errors import refused
@@ -103,7 +104,9 @@ def test_refusal_says_why_and_changes_nothing(site):
 @pytest.mark.parametrize(("quotas", "status"), [({}, 403), ({"pool/bulk": 21}, 403), ({"pool/bulk": 22}, 202)])
 def test_hard_claim_needs_room_in_the_new_pool(site, quotas, status):
     site.configure("CLAIM_ENFORCEMENT", "hard")
-    claim_grants.grant(site.db, fleet_setup.NAMESPACE, Amounts(2, 1024, 13), 3600, uuid=str(uuid4()), resources=quotas)
+    claim_grants.grant(
+        site.db, fleet_setup.NAMESPACE, Amounts(2, 1024, 13), 3600, uuid=str(uuid4()), resources=quotas, by=FLEET
+    )
 
     site.call("POST", "/disks/archive/move", 403, pool="default")
     site.call("POST", "/disks/root/move", status, pool="bulk")

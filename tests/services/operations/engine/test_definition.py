@@ -6,6 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
+from fleet.model.access.actor import FLEET
 from fleet.model.disks import ROOT
 from fleet.model.domains.board import BOARD_VERSION, FIRST_BOARD_VERSION
 from fleet.model.domains.guest_info import GuestInfo
@@ -61,9 +62,9 @@ def test_fork_and_recreate_keep_the_board(site, specs, monkeypatch, version, has
 
     forked(site, uuid)
     site.work()
-    delete_instance(site.context, uuid, None)
+    delete_instance(site.context, uuid, None, by=FLEET)
     site.work()
-    recreate(site.context, snapshot, is_admin=True)
+    recreate(site.context, snapshot, is_admin=True, by=FLEET)
     site.work()
     running(site, name="copy", snapshot=snapshot.uuid)
 

@@ -8,6 +8,7 @@ from fleet.api.routers.tasks import task_answer
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import events
 from fleet.measure import ThisMachine
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.driver_errors import StorageOffline
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operations.operation import WorkResult
@@ -74,7 +75,7 @@ def test_deadline_ends_the_wait_and_names_the_lock(site: Outage) -> None:
 def test_cancel_ends_the_wait(site: Outage) -> None:
     uuid, task = locked_evacuation(site)
 
-    steps.cancel(site.context, task.id)
+    steps.cancel(site.context, task.id, by=FLEET)
     site.work()
 
     assert steps.get(site.context, task.id).moves[0].state == "cancelled"
@@ -86,7 +87,7 @@ def test_start_waits_for_a_limited_time(site: Outage) -> None:
     site.stop(uuid)
     site.work()
     site.set_faults("n1", LOCKED)
-    start = change_power(site.context, uuid, None, OperationKind.START).operation_id
+    start = change_power(site.context, uuid, None, OperationKind.START, by=FLEET).operation_id
 
     for _ in range(8):
         site.work()

@@ -8,6 +8,7 @@ import pytest
 from fleet.agent.moves.departures import DepartureWatch
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.records import operations
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import DomainState
 from fleet.model.errors import WorkerSilent
 from fleet.services.operations.moves import departures
@@ -20,7 +21,7 @@ from tests.support.rigs.block_setup import ADMIN, BlockSite
 def site(db, tmp_path):
     """The node b has prepared the migration."""
     site = BlockSite(db, tmp_path)
-    migrate_instance(site.ctx, site.instance(), "b")
+    migrate_instance(site.ctx, site.instance(), "b", by=FLEET)
     site.work()
     return site
 

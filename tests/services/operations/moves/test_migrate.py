@@ -9,6 +9,7 @@ import pytest
 from fleet.ledger.nodes import node_registry, samples
 from fleet.ledger.nodes.node_registry import NodeIn
 from fleet.ledger.records import operations
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import DomainState
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
@@ -52,7 +53,7 @@ def test_running_instance_moves_with_its_charge_and_its_record(rig: Rig) -> None
 
 def test_stopped_instance_moves_and_stays_stopped(rig: Rig) -> None:
     uuid = running(rig)
-    stop = change_power(rig.context, uuid, None, OperationKind.STOP).operation_id
+    stop = change_power(rig.context, uuid, None, OperationKind.STOP, by=FLEET).operation_id
     assert stop
     assert rig.carry_out(stop) is WorkResult.DONE
 
@@ -132,7 +133,7 @@ def test_delete_ends_a_migration_that_has_not_begun(rig: Rig) -> None:
     uuid = running(rig)
     operation = begin(rig, uuid)
 
-    assert rig.carry_out(delete_instance(rig.context, uuid, None).operation_id) is WorkResult.DONE
+    assert rig.carry_out(delete_instance(rig.context, uuid, None, by=FLEET).operation_id) is WorkResult.DONE
 
     assert rig.operation(operation).state is OperationState.CANCELLED
     assert (rig.homes(uuid), rig.charges(uuid), rig.differences()) == ([], [], [])
@@ -143,7 +144,7 @@ def test_instance_that_is_deleted_while_it_moves_leaves_nothing(rig: Rig, steps:
     uuid = running(rig)
     operation = begin(rig, uuid)
     assert [rig.carry_out(operation) for _ in range(steps)] == [WorkResult.REDIRECTED] * steps
-    deleting = delete_instance(rig.context, uuid, None).operation_id
+    deleting = delete_instance(rig.context, uuid, None, by=FLEET).operation_id
 
     assert rig.carry_out(deleting) is WorkResult.WAITS
     assert carry_on(rig, operation) is (WorkResult.DONE if steps == 2 else WorkResult.CANCELLED)
@@ -157,8 +158,8 @@ def test_instance_that_is_deleted_while_it_moves_leaves_nothing(rig: Rig, steps:
 def test_stop_requested_during_migration_follows_guest(rig: Rig) -> None:
     uuid = running(rig)
     operation = begin(rig, uuid)
-    assert change_power(rig.context, uuid, None, OperationKind.START).operation_id is None
-    stop = change_power(rig.context, uuid, None, OperationKind.STOP).operation_id
+    assert change_power(rig.context, uuid, None, OperationKind.START, by=FLEET).operation_id is None
+    stop = change_power(rig.context, uuid, None, OperationKind.STOP, by=FLEET).operation_id
     assert stop
 
     assert rig.carry_out(stop) is WorkResult.WAITS
@@ -212,7 +213,7 @@ def test_closed_destination_keeps_only_already_transferred_guest(
     if left:
         assert rig.carry_out(operation) is WorkResult.RETRY
         rig.wait_for_pauses()
-    node_registry.register(rig.db, NodeIn(name=destination, declared={"backend": "libvirt"}))
+    node_registry.register(rig.db, NodeIn(name=destination, declared={"backend": "libvirt"}), by=FLEET)
 
     assert carry_on(rig, operation) is (WorkResult.DONE if left else WorkResult.FAILED)
 
@@ -224,21 +225,21 @@ def test_impossible_migrations_are_refused_and_change_nothing(rig: Rig) -> None:
     instance = rig.instance(uuid)
     assert instance.node
     [other] = {node.name for node in rig.described} - {instance.node}
-    node_registry.register(rig.db, NodeIn(name="installed", declared={"backend": "libvirt"}))
+    node_registry.register(rig.db, NodeIn(name="installed", declared={"backend": "libvirt"}), by=FLEET)
 
     for node, reason in ((instance.node, "a move goes to another node"), ("installed", "no TLS certificate")):
         with pytest.raises(Conflict, match=reason):
-            migrate_instance(rig.context, instance, node)
-    refusals = [migrate_instance(rig.context, instance, "unknown")]
-    samples.set_scheduling(rig.db, other, Scheduling.CORDONED)
-    refusals += [migrate_instance(rig.context, instance, node) for node in (other, None)]
-    samples.set_scheduling(rig.db, other, Scheduling.ENABLED)
+            migrate_instance(rig.context, instance, node, by=FLEET)
+    refusals = [migrate_instance(rig.context, instance, "unknown", by=FLEET)]
+    samples.set_scheduling(rig.db, other, Scheduling.CORDONED, by=FLEET)
+    refusals += [migrate_instance(rig.context, instance, node, by=FLEET) for node in (other, None)]
+    samples.set_scheduling(rig.db, other, Scheduling.ENABLED, by=FLEET)
     rig.create("full", disk_gb=600, placement={"node": other})
     big = rig.create("big", disk_gb=600, placement={"node": instance.node})
     assert rig.carry_out(big.operation_id) is WorkResult.DONE
     with pytest.raises(Conflict, match=f"pinned to node {instance.node}"):
-        migrate_instance(rig.context, rig.instance(big.uuid))
-    refusals.append(migrate_instance(rig.context, rig.instance(big.uuid), other))
+        migrate_instance(rig.context, rig.instance(big.uuid), by=FLEET)
+    refusals.append(migrate_instance(rig.context, rig.instance(big.uuid), other, by=FLEET))
 
     codes = [refusal.code for refusal in refusals if isinstance(refusal, Refusal)]
     assert codes == ["node_not_found", "pin_ineligible", "no_schedulable_nodes", "out_of_capacity"]

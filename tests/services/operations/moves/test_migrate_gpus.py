@@ -7,6 +7,7 @@ import pytest
 from fleet.hypervisor.simulated.driver import simulated_hypervisor
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import instances
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import OperationKind
 from fleet.services.operations.changes.resize_requests import resize_instance
@@ -27,12 +28,12 @@ def test_gpu_guest_moves_only_while_stopped(db: Database, tmp_path: Path) -> Non
     fleet_setup.register(db, "b", backend="simulated")
     placement_setup.node(db, ctx, "b", gpus=[gpu_setup.card("new")])
     with pytest.raises(Conflict, match="stop it first"):
-        migrate_instance(ctx, instances.get(db, uuid))
+        migrate_instance(ctx, instances.get(db, uuid), by=FLEET)
 
-    resize_instance(ctx, uuid, {"memory_mb": 128})
-    change_power(ctx, uuid, None, OperationKind.STOP)
+    resize_instance(ctx, uuid, {"memory_mb": 128}, by=FLEET)
+    change_power(ctx, uuid, None, OperationKind.STOP, by=FLEET)
     finish_operations(db, worker, uuid)
-    assert migrate_instance(ctx, instances.get(db, uuid)).warnings == ()
+    assert migrate_instance(ctx, instances.get(db, uuid), by=FLEET).warnings == ()
     finish_operations(db, worker, uuid)
 
     (domain,) = worker.hypervisor_of("b").domains()

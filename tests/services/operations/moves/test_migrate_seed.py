@@ -5,6 +5,7 @@ import json
 import pytest
 
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.operations.operation import WorkResult
 from fleet.services.operations.moves.migration_requests import migrate_instance
@@ -33,7 +34,7 @@ def test_migration_of_a_rebuilt_instance_waits_for_its_host_name(rig: Rig, monke
     rebuilt = "UPDATE instances SET origin = 'rebuilt', guest = :facts"
     fleet_setup.execute(rig.db, rebuilt, facts=json.dumps({"macs": macs}))
     instance = rig.instance(made.uuid)
-    operation = migrate_instance(rig.context, instance, "n2").operation_id
+    operation = migrate_instance(rig.context, instance, "n2", by=FLEET).operation_id
 
     assert rig.carry_out(operation) is WorkResult.WAITS
     rig.as_node("n1").call(guests.report_facts, instance.node_id, made.uuid, GuestInfo(macs=macs, host_name="web"))
@@ -59,6 +60,6 @@ def test_new_seed_is_in_utc_and_a_moved_one_keeps_its_offset(rig: Rig, monkeypat
     info = GuestInfo(host_name="web", seed_utc_offset_seconds=reported)
     rig.as_node("n1").call(guests.report_facts, rig.instance(made.uuid).node_id, made.uuid, info)
 
-    rig.carry_out(migrate_instance(rig.context, rig.instance(made.uuid), "n2").operation_id)
+    rig.carry_out(migrate_instance(rig.context, rig.instance(made.uuid), "n2", by=FLEET).operation_id)
 
     assert [spec.seed_utc_offset_seconds for spec in specs] == [0, sent]

@@ -2,6 +2,7 @@
 
 import pytest
 
+from fleet.model.access.actor import FLEET
 from fleet.model.disks import Disk
 from fleet.model.errors import Conflict
 from fleet.services.operations.changes.resize_requests import resize_instance
@@ -25,7 +26,7 @@ FAST = {"fast": "nfs"}
 
 def move(site: Outage, uuid: str, node: str, steps: int = 3) -> str:
     """Leave the clean-up open."""
-    operation_id = migrate_instance(site.context, site.instance(uuid), node).operation_id
+    operation_id = migrate_instance(site.context, site.instance(uuid), node, by=FLEET).operation_id
     for _ in range(steps):
         site.carry_out(operation_id)
     return operation_id
@@ -40,7 +41,7 @@ def test_late_clean_ups_leave_exactly_the_disks_in_use(site: Outage) -> None:
     assert files.contents == {("n3/default", "root"): "own", ("nfs", "data"): "own", ("n3/bulk", "logs"): "own"}
 
     move(site, uuid, "n4")
-    delete_instance(site.context, uuid, None)
+    delete_instance(site.context, uuid, None, by=FLEET)
     site.work()
     assert (files.contents, site.differences()) == ({}, [])
 
@@ -49,7 +50,7 @@ def test_cancelled_migration_removes_only_its_copies(site: Outage) -> None:
     files = PoolFiles(site, n1=FAST, n2=FAST)
     uuid = files.create(DATA, LOGS)
     before = dict(files.contents)
-    cancel(site.context, site.operation(move(site, uuid, "n2", steps=1)))
+    cancel(site.context, site.operation(move(site, uuid, "n2", steps=1)), by=FLEET)
     site.work()
     site.work()
     assert (files.contents, ledger_state(site, uuid)) == (before, ("running", "n1", 1))
@@ -97,8 +98,8 @@ def test_guest_stays_while_a_pool_of_its_source_is_offline(site: Outage, pool: s
     with pytest.raises(Conflict, match=problem):
         move(site, uuid, "n2")
     site.context.views.refresh()
-    assert rebalance.preview(site.context).details["left_out"] == {"with an offline pool": 1}
-    assert isinstance(resize_instance(site.context, uuid, {"cpus": 2}), Refusal)
+    assert rebalance.preview(site.context, by=FLEET).details["left_out"] == {"with an offline pool": 1}
+    assert isinstance(resize_instance(site.context, uuid, {"cpus": 2}, by=FLEET), Refusal)
 
 
 def test_drain_waits_for_an_offline_pool_that_the_guest_uses(site: Outage) -> None:

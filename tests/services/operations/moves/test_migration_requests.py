@@ -17,6 +17,7 @@ from fleet.ledger.plan import Plan
 from fleet.ledger.records import operations
 from fleet.ledger.records.control_plane import cluster_config, leases
 from fleet.ledger.records.instances import InstanceChange
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.driver_errors import Fault, HypervisorError
 from fleet.model.errors import Conflict
 from fleet.model.operations.operation import WorkResult
@@ -52,7 +53,7 @@ def refused(rig: Rig, uuid: str, node: str | None = None) -> Refusal:
     """Return the refusal of a migration, which must change nothing."""
     rig.context.views.peek()  # reads what the test has just declared
     before = rig.instance(uuid), used(rig, "memory_mb"), operations.listing(rig.db, 100)
-    refusal = migrate_instance(rig.context, rig.instance(uuid), node)
+    refusal = migrate_instance(rig.context, rig.instance(uuid), node, by=FLEET)
     assert isinstance(refusal, Refusal), refusal
     assert (rig.instance(uuid), used(rig, "memory_mb"), operations.listing(rig.db, 100)) == before
     return refusal
@@ -102,7 +103,7 @@ def test_only_one_of_two_anti_affine_instances_migrates_to_free_node(rig: Rig) -
     def migrate(uuid: str) -> Migrating | Refusal:
         instance = rig.instance(uuid)
         together.wait()
-        return migrate_instance(rig.context, instance)
+        return migrate_instance(rig.context, instance, by=FLEET)
 
     with ThreadPoolExecutor(2) as pool:
         [winner] = [answer for answer in pool.map(migrate, pair) if isinstance(answer, Migrating)]
@@ -114,7 +115,7 @@ def test_only_one_of_two_anti_affine_instances_migrates_to_free_node(rig: Rig) -
 
 
 def test_named_node_overrides_labels_and_rules(rig: Rig) -> None:
-    node_registry.update(rig.db, "n1", {"labels": {"tier": "gold"}})
+    node_registry.update(rig.db, "n1", {"labels": {"tier": "gold"}}, by=FLEET)
     uuid = running(rig, placement={"labels": {"tier": "gold"}}, **apart("db"))
     running(rig, "n2", **apart("db"))
     assert "labels" in refused(rig, uuid).counts
@@ -129,7 +130,7 @@ def test_named_node_overrides_labels_and_rules(rig: Rig) -> None:
 def test_incompatible_node_is_refused(rig: Rig, reason: str, named: bool) -> None:
     uuid = running(rig)
     apply(rig.db, [Plan(changes=(InstanceChange(uuid=uuid, guest={"machine": "pc-q35-9.1"}),))])
-    cluster_config.store(rig.db, "CPU_MODEL", "EPYC")
+    cluster_config.store(rig.db, "CPU_MODEL", "EPYC", by=FLEET)
     rig.context.configuration.forget()
     for node in rig.described:
         offer = {
@@ -139,7 +140,7 @@ def test_incompatible_node_is_refused(rig: Rig, reason: str, named: bool) -> Non
         node_registry.report_worker(rig.db, node.name, {"networks": ["lan"], "landing": {"uri": node.name}, **offer})
     others = [node.name for node in rig.described if node.name != rig.instance(uuid).node]
     for name in others:
-        node_registry.update(rig.db, name, {"arch": "arm64" if reason == "other_arch" else "amd64"})
+        node_registry.update(rig.db, name, {"arch": "arm64" if reason == "other_arch" else "amd64"}, by=FLEET)
 
     refusal = refused(rig, uuid, others[0] if named else None)
 
@@ -179,7 +180,7 @@ def test_shared_storage_without_room_refuses_create_and_admits_migration(rig: Ri
     uuid, _ = running(rig, "n1", disk_gb=600), running(rig, "n3", disk_gb=600)
     rig.context.views.peek()
 
-    refusal = create_instance(rig.context, "system", shape)
+    refusal = create_instance(rig.context, "system", shape, by=FLEET)
     operation = begin(rig, uuid, "n2")
 
     assert isinstance(refusal, Refusal)

@@ -3,6 +3,7 @@
 import pytest
 
 from fleet.ledger.nodes import node_registry
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.errors import Conflict
 from fleet.model.request import Reason
@@ -39,7 +40,7 @@ def test_drain_and_rebalance_plan_only_the_node_with_the_features(site):
     report(site, n1=NEW, n2=OLD, n3=NEW, n4=OLD)
 
     drained = drain.preview(site.context, "n1")
-    balanced = rebalance.preview(site.context)
+    balanced = rebalance.preview(site.context, by=FLEET)
 
     assert [move.destination for move in drained.moves] == 6 * ["n3"]
     assert {move.destination for move in balanced.moves} == {"n3"}

@@ -8,6 +8,7 @@ from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.hypervisor.simulated.faults import FaultPlan
 from fleet.ledger.capacity import disk_moves
 from fleet.ledger.records import instances, operations
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.driver_errors import refused
 from fleet.services.operations.moves.migration_requests import migrate_instance
 from fleet.services.operations.power import end_rescue
@@ -25,7 +26,7 @@ def test_failed_removal_leaves_a_stopped_guest_that_can_move(db, tmp_path):
         finish_operations(db, site.worker, site.uuid)
         site.call("POST", "/rescue", image=rescue_image(db))
         finish_operations(db, site.worker, site.uuid)
-    end_rescue.request(site.ctx, site.uuid, "its node is being drained")
+    end_rescue.request(site.ctx, site.uuid, "its node is being drained", by=FLEET)
     [removal] = operations.unfinished(db, site.uuid)
 
     with patch.object(SimulatedHypervisor, "remove_rescue", side_effect=refused("it is busy")):
@@ -35,7 +36,7 @@ def test_failed_removal_leaves_a_stopped_guest_that_can_move(db, tmp_path):
     assert (instance.state, instance.rescue) == ("stopped", None)
     assert operations.get(db, removal.uuid).state == "failed"
     assert disk_moves.exact_charge(db, instance, instance.disks) is None
-    migrate_instance(site.ctx, instance, None)
+    migrate_instance(site.ctx, instance, None, by=FLEET)
     finish_operations(db, site.worker, site.uuid)
     assert instances.get(db, site.uuid).node != instance.node
 
@@ -47,7 +48,7 @@ def test_drain_does_not_cut_the_power_of_a_rescue_system(db, tmp_path):
         finish_operations(db, site.worker, site.uuid)
         site.call("POST", "/rescue", image=rescue_image(db))
         finish_operations(db, site.worker, site.uuid)
-    end_rescue.request(site.ctx, site.uuid, "its node is being drained")
+    end_rescue.request(site.ctx, site.uuid, "its node is being drained", by=FLEET)
     [removal] = operations.unfinished(db, site.uuid)
     driver = site.worker.hypervisor_of(removal.node)
     slow = replace(driver, plan=FaultPlan(delays={"shutdown": 80.0}), sleep=lambda _seconds: None)

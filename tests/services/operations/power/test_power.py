@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from fleet.ledger.records import events, operations
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import DomainState
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
@@ -26,7 +27,7 @@ def running(rig: Rig) -> str:
 
 
 def power(rig: Rig, uuid: str, kind: OperationKind, **options: bool) -> WorkResult:
-    accepted = change_power(rig.context, uuid, None, kind, **options)
+    accepted = change_power(rig.context, uuid, None, kind, by=FLEET, **options)
     assert accepted.operation_id is not None
     return rig.carry_out(accepted.operation_id)
 
@@ -59,21 +60,21 @@ def test_stopped_instance_keeps_its_charge_and_starts_again(rig: Rig) -> None:
 
 def test_redundant_power_request_creates_no_new_operation(rig: Rig) -> None:
     created = rig.create()
-    assert change_power(rig.context, created.uuid, None, START).operation_id == created.operation_id
+    assert change_power(rig.context, created.uuid, None, START, by=FLEET).operation_id == created.operation_id
     rig.carry_out(created.operation_id)
-    assert change_power(rig.context, created.uuid, None, START).operation_id is None
-    stop = change_power(rig.context, created.uuid, None, STOP).operation_id
-    assert change_power(rig.context, created.uuid, None, STOP).operation_id == stop is not None
+    assert change_power(rig.context, created.uuid, None, START, by=FLEET).operation_id is None
+    stop = change_power(rig.context, created.uuid, None, STOP, by=FLEET).operation_id
+    assert change_power(rig.context, created.uuid, None, STOP, by=FLEET).operation_id == stop is not None
     with pytest.raises(Conflict, match="is stopped; start it instead"):
-        change_power(rig.context, created.uuid, None, REBOOT)
+        change_power(rig.context, created.uuid, None, REBOOT, by=FLEET)
     with pytest.raises(NotFound):
-        change_power(rig.context, created.uuid, "another", STOP)
+        change_power(rig.context, created.uuid, "another", STOP, by=FLEET)
 
 
 def test_operations_of_one_instance_keep_their_order(rig: Rig) -> None:
     created = rig.create()
-    stop = change_power(rig.context, created.uuid, None, STOP).operation_id
-    start = change_power(rig.context, created.uuid, None, START).operation_id
+    stop = change_power(rig.context, created.uuid, None, STOP, by=FLEET).operation_id
+    start = change_power(rig.context, created.uuid, None, START, by=FLEET).operation_id
     assert stop
     assert start
 
@@ -87,7 +88,7 @@ def test_operations_of_one_instance_keep_their_order(rig: Rig) -> None:
 
 def test_forced_stop_overtakes_one_that_waits_for_its_guest(rig: Rig) -> None:
     uuid = running(rig)
-    graceful = change_power(rig.context, uuid, None, STOP).operation_id
+    graceful = change_power(rig.context, uuid, None, STOP, by=FLEET).operation_id
     assert graceful
     leased = operations.lease(rig.db, graceful, "a worker that waits for the guest", 60)
     assert leased is not None
@@ -100,12 +101,12 @@ def test_forced_stop_overtakes_one_that_waits_for_its_guest(rig: Rig) -> None:
 
 def test_delete_overtakes_waiting_stop_and_queued_start(rig: Rig) -> None:
     uuid = running(rig)
-    stop = change_power(rig.context, uuid, None, STOP).operation_id
-    start = change_power(rig.context, uuid, None, START).operation_id
+    stop = change_power(rig.context, uuid, None, STOP, by=FLEET).operation_id
+    start = change_power(rig.context, uuid, None, START, by=FLEET).operation_id
     assert stop
     assert start
     assert operations.lease(rig.db, stop, "a worker that waits for the guest", 60)
-    deleting = delete_instance(rig.context, uuid, None)
+    deleting = delete_instance(rig.context, uuid, None, by=FLEET)
 
     assert rig.carry_out(deleting.operation_id) is WorkResult.DONE
     assert {rig.operation(item).state for item in (stop, start)} == {OperationState.CANCELLED}
@@ -139,7 +140,7 @@ def test_next_worker_finishes_start_or_stop_of_killed_worker(rig: Rig, kind: Ope
     uuid = running(rig)
     if kind is START:
         power(rig, uuid, STOP)
-    change_power(rig.context, uuid, None, kind)
+    change_power(rig.context, uuid, None, kind, by=FLEET)
     point = point.format(kind)
     rig.wait_for_kill(rig.start_worker(*SHORT_LEASE, faults=f"{point}:kill"), point)
     rig.wait_for_leases()
@@ -165,7 +166,7 @@ def test_start_or_stop_runs_once_if_api_is_killed_before_wake_up(
     rig.wait_for_kill(dying.process, point)
     [operation] = [found for found in operations.listing(rig.db, 10, instance=uuid) if not found.finished_at]
 
-    repeated = change_power(rig.context, uuid, None, kind)
+    repeated = change_power(rig.context, uuid, None, kind, by=FLEET)
     assert repeated.operation_id == operation.uuid
     assert rig.sweep().woken == 1
     rig.start_worker()

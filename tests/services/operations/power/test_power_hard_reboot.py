@@ -4,6 +4,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import DomainState
 from fleet.model.errors import Conflict
 from fleet.model.operations.operation import WorkResult
@@ -60,7 +61,7 @@ def test_it_boots_a_sleeping_guest_without_restoring_it(rig, uuid):
 
 def test_cancelled_or_overdue_one_does_not_touch_the_guest(rig, uuid):
     rig.set_faults("n1", {"failures": {"stop": {"probability": 1}}})
-    assert cancel(rig.context, rig.operation(power(rig, uuid, "reboot", force=True))).state == "cancelled"
+    assert cancel(rig.context, rig.operation(power(rig, uuid, "reboot", force=True)), by=FLEET).state == "cancelled"
 
     reboot = power(rig, uuid, "reboot", force=True)
     execute(rig.db, "UPDATE operations SET deadline_at = 1 WHERE uuid = :uuid", uuid=reboot)

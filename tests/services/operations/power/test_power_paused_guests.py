@@ -6,6 +6,7 @@ import pytest
 
 from fleet.agent.node import guests
 from fleet.ledger.records import instances
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import DomainState, PauseReason, StopCause
 from fleet.model.errors import Conflict
 from fleet.model.operations.operation import WorkResult
@@ -86,7 +87,7 @@ def test_failed_resume_leaves_it_paused(rig, uuid):
 def test_fork_and_migration_leave_it_paused_and_it_neither_sleeps_nor_resizes(rig, uuid):
     assert idle(rig, uuid) == []
     with pytest.raises(Conflict, match="paused"):
-        resize_instance(rig.context, uuid, {"cpus": 2})
+        resize_instance(rig.context, uuid, {"cpus": 2}, by=FLEET)
     copy = forked(rig, uuid)
     assert rig.carry_out(copy.operation_id) is WorkResult.DONE
     assert carry_on(rig, begin(rig, uuid, "n2")) is WorkResult.DONE

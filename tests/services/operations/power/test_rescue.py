@@ -8,6 +8,7 @@ from fleet.agent.engine.dispatch import carry_out
 from fleet.hypervisor.simulated.driver import SimulatedHypervisor
 from fleet.ledger.capacity import charges
 from fleet.ledger.records import instances, operations
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.supply import totals_of
 from fleet.model.domains.driver_errors import refused
 from fleet.model.errors import Conflict
@@ -113,7 +114,7 @@ def test_failed_start_is_not_retried_during_the_rescue(site):
     finish(site, "/rescue", image="tools")
 
     with pytest.raises(Conflict, match="is in a rescue"):
-        retry(site.ctx, start)
+        retry(site.ctx, start, by=FLEET)
 
 
 def test_failed_boot_releases_the_disk(site):

@@ -6,6 +6,7 @@ import pytest
 
 from fleet.agent.node.reporter import Reporter
 from fleet.ledger.records import operations
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import DomainState, StopCause
 from fleet.model.errors import ApiUnavailable, Conflict
 from fleet.model.operations.operation import WorkResult
@@ -83,7 +84,11 @@ def test_command_during_the_delay_wins_at_once(rig, uuid, monkeypatch, command, 
     with pytest.raises(Conflict, match="start it instead"):
         power(rig, uuid, "reboot")
 
-    wanted = delete_instance(rig.context, uuid, None).operation_id if command == "delete" else power(rig, uuid, command)
+    wanted = (
+        delete_instance(rig.context, uuid, None, by=FLEET).operation_id
+        if command == "delete"
+        else power(rig, uuid, command)
+    )
 
     assert rig.carry_out(wanted) is WorkResult.DONE
     assert (rig.instance(uuid).state, rig.operation(start.uuid).state) == (state, "cancelled")
@@ -136,7 +141,7 @@ def test_guest_without_policy_goes_on_while_the_api_is_down(rig, uuid):
 
 
 def test_crash_just_before_a_disk_resize_is_followed_by_a_restart(rig, uuid):
-    resize = resize_instance(rig.context, uuid, {"disk_gb": 2}).operation_id
+    resize = resize_instance(rig.context, uuid, {"disk_gb": 2}, by=FLEET).operation_id
     halt(rig, uuid, DomainState.SHUT_OFF, stopped_by=StopCause.CRASHED)
 
     assert rig.carry_out(resize) is WorkResult.FAILED

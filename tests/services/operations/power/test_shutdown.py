@@ -6,6 +6,7 @@ import pytest
 
 from fleet.agent.node.guests import GuestWatcher
 from fleet.ledger.records import events, operations
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import DomainState, StopCause
 from fleet.model.instances.update import InstanceUpdate
 from fleet.model.lifecycle import OperationKind
@@ -37,7 +38,7 @@ def carry_out(rig, operation, meanwhile=lambda: None, **means):
 
 
 def stop(rig, uuid, seconds):
-    return change_power(rig.context, uuid, None, OperationKind.STOP, shutdown_seconds=seconds).operation_id
+    return change_power(rig.context, uuid, None, OperationKind.STOP, shutdown_seconds=seconds, by=FLEET).operation_id
 
 
 def cuts(rig, uuid):
@@ -68,14 +69,14 @@ def test_slow_guest_runs_on_until_it_is_forced(rig, kind):
     assert (failed.attempts, failed.warnings, cuts(rig, uuid)) == (1, [], [])
     assert (instance.state, instance.error, domain_of(rig, uuid).state) == ("running", None, DomainState.RUNNING)
 
-    retry(rig.context, failed)
+    retry(rig.context, failed, by=FLEET)
     assert carry_out(rig, hasty) is WorkResult.FAILED
     assert carry_out(rig, power(rig, uuid, kind, force=True)) is WorkResult.DONE
 
 
 def test_timeout_comes_from_the_stop_or_else_from_the_instance(rig):
     uuid = running(rig, "n1")
-    update_instance(rig.context, uuid, None, InstanceUpdate(shutdown_seconds=90))
+    update_instance(rig.context, uuid, None, InstanceUpdate(shutdown_seconds=90), by=FLEET)
     fed_watchdog = []
     assert carry_out(rig, power(rig, uuid, "reboot"), progressed=fed_watchdog.append) is WorkResult.DONE
     assert len(fed_watchdog) >= 80
@@ -156,7 +157,7 @@ def test_fork_inherits_it_and_its_deadline_grows_behind_a_stop(rig):
     uuid = running(rig, "n1", shutdown_seconds=900)
 
     def deadline_of_fork(name):
-        created = fork.fork(rig.context, uuid, fork.fork_request(rig.instance(uuid), name))
+        created = fork.fork(rig.context, uuid, fork.fork_request(rig.instance(uuid), name), by=FLEET)
         assert rig.instance(created.uuid).shutdown_seconds == 900
         operation = rig.operation(created.operation_id)
         return (operation.deadline_at - operation.created_at) // 1_000_000

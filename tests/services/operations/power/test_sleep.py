@@ -7,6 +7,7 @@ import pytest
 
 from fleet.agent.node.guests import GuestWatcher
 from fleet.ledger.records import instances
+from fleet.model.access.actor import FLEET
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operations.operation import WorkResult
 from fleet.services.operations.engine.cancel import end_overdue
@@ -46,7 +47,7 @@ def test_idle_instance_sleeps_and_keeps_its_charge(rig: Rig, uuid: str) -> None:
 )
 def test_only_a_forced_stop_does_not_restore(rig: Rig, uuid: str, kind: str, force: bool, state: str) -> None:
     rig.carry_out(*idle(rig, uuid))
-    operation = change_power(rig.context, uuid, None, OperationKind(kind), force=force).operation_id
+    operation = change_power(rig.context, uuid, None, OperationKind(kind), force=force, by=FLEET).operation_id
     if not force:
         assert rig.carry_out(operation) is WorkResult.WAITS
         assert rig.instance(uuid).shown_state == "running"
@@ -68,7 +69,7 @@ def test_start_cancels_a_sleep_unless_the_guest_is_saved(rig: Rig, uuid: str, sa
     [sleep] = idle(rig, uuid)
     if saved:  # by a worker that died
         rig.driver("n1").save(uuid, print, lambda: False)
-    assert change_power(rig.context, uuid, None, OperationKind.START).operation_id != sleep
+    assert change_power(rig.context, uuid, None, OperationKind.START, by=FLEET).operation_id != sleep
 
     assert rig.carry_out(sleep) is (WorkResult.DONE if saved else WorkResult.CANCELLED)
     assert rig.instance(uuid).sleeping is saved

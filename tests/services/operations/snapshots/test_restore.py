@@ -6,6 +6,7 @@ import pytest
 
 from fleet.ledger.records import events, images
 from fleet.ledger.records.access import namespaces
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict, InstanceProtected, InvalidRequest, NotFound
 from fleet.model.image import Image, ImageFile, ImageFormat
 from fleet.model.instances.update import InstanceUpdate
@@ -31,26 +32,26 @@ site = sites.site_on_emptied_ledger
 
 
 def protect(site: Outage, uuid: str, protected: bool = True) -> None:
-    update_instance(site.context, uuid, None, InstanceUpdate(protected=protected))
+    update_instance(site.context, uuid, None, InstanceUpdate(protected=protected), by=FLEET)
 
 
 def test_restore_needs_a_stopped_unprotected_instance_of_the_same_namespace(site: Outage) -> None:
     (uuid,) = site.fill(1)
     snapshot = taken(site, uuid, "good")
     with pytest.raises(Conflict, match="only a stopped one"):
-        restore_instance(site.context, uuid, None, "good")
+        restore_instance(site.context, uuid, None, "good", by=FLEET)
     stop(site, uuid)
     protect(site, uuid)
     with pytest.raises(InstanceProtected):
-        restore_instance(site.context, uuid, None, "good")
+        restore_instance(site.context, uuid, None, "good", by=FLEET)
     protect(site, uuid, False)
 
     namespaces.ensure(site.db, "other")
     with pytest.raises(NotFound, match="other namespaces"):
-        create_instance(site.context, "other", InstanceRequest(cpus=1, memory_mb=64, snapshot=snapshot.uuid))
+        create_instance(site.context, "other", InstanceRequest(cpus=1, memory_mb=64, snapshot=snapshot.uuid), by=FLEET)
     execute(site.db, "UPDATE disk_snapshots SET namespace = 'other'")
     with pytest.raises(NotFound, match="other namespaces"):
-        restore_instance(site.context, uuid, None, snapshot.uuid)
+        restore_instance(site.context, uuid, None, snapshot.uuid, by=FLEET)
 
 
 def test_larger_disk_is_advised_only_if_the_snapshot_fits_otherwise(site: Outage) -> None:
@@ -59,17 +60,17 @@ def test_larger_disk_is_advised_only_if_the_snapshot_fits_otherwise(site: Outage
     stop(site, uuid)
     execute(site.db, "UPDATE disk_snapshots SET disk_gb = disk_gb + 1")
     with pytest.raises(Conflict, match="resize the instance"):
-        restore_instance(site.context, uuid, None, "large")
+        restore_instance(site.context, uuid, None, "large", by=FLEET)
 
     execute(site.db, "UPDATE disk_snapshots SET disk_gb = 50000")
     with pytest.raises(Conflict, match="cannot grow on its node now; a new instance from it would be refused too"):
-        restore_instance(site.context, uuid, None, "large")
+        restore_instance(site.context, uuid, None, "large", by=FLEET)
 
     (other,) = site.fill(1)  # the snapshot's own instance would get its firmware back
     stop(site, other)
     execute(site.db, "UPDATE disk_snapshots SET firmware = 'uefi'")
     with pytest.raises(Conflict, match="another architecture, firmware or kernel"):
-        restore_instance(site.context, other, None, "large")
+        restore_instance(site.context, other, None, "large", by=FLEET)
 
 
 def test_open_restore_holds_its_snapshot_and_ends_the_sleep(site: Outage) -> None:
@@ -78,11 +79,11 @@ def test_open_restore_holds_its_snapshot_and_ends_the_sleep(site: Outage) -> Non
     site.driver("n1").save(uuid, lambda _report: None, lambda: False)
     execute(site.db, "UPDATE instances SET state = 'stopped', sleeping = 1")
 
-    cancelled = restore_instance(site.context, uuid, None, snapshot.name).operation_id or ""
-    cancel(site.context, site.operation(cancelled))
+    cancelled = restore_instance(site.context, uuid, None, snapshot.name, by=FLEET).operation_id or ""
+    cancel(site.context, site.operation(cancelled), by=FLEET)
     assert site.instance(uuid).sleeping
-    operation = restore_instance(site.context, uuid, None, snapshot.name).operation_id or ""
-    assert restore_instance(site.context, uuid, None, snapshot.uuid).operation_id == operation
+    operation = restore_instance(site.context, uuid, None, snapshot.name, by=FLEET).operation_id or ""
+    assert restore_instance(site.context, uuid, None, snapshot.uuid, by=FLEET).operation_id == operation
     with pytest.raises(Conflict, match="is getting its disk"):
         catalogue.delete(site.context, snapshot, by="test")
     with pytest.raises(Conflict, match="is being replaced"):
@@ -106,7 +107,7 @@ def test_create_holds_its_snapshot_while_it_waits_for_capacity(site: Outage) -> 
     assert (waiting.state, site.instance(waiting.uuid).disk_gb) == ("pending", 2)
     with pytest.raises(Conflict, match="is getting its disk"):
         catalogue.delete(site.context, snapshot, by="test")
-    delete_instance(site.context, waiting.uuid, None)
+    delete_instance(site.context, waiting.uuid, None, by=FLEET)
     catalogue.delete(site.context, snapshot, by="test")
 
 
@@ -188,11 +189,11 @@ def test_restore_of_another_instances_snapshot_warns(site: Outage) -> None:
     taken(site, web, "of-web")
     taken(site, db, "of-db")
     stop(site, db)
-    own = restore_instance(site.context, db, None, "of-db")
+    own = restore_instance(site.context, db, None, "of-db", by=FLEET)
     site.carry_out(own.operation_id)
 
-    foreign = restore_instance(site.context, db, None, "of-web")
-    assert restore_instance(site.context, db, None, "of-web") == foreign
+    foreign = restore_instance(site.context, db, None, "of-web", by=FLEET)
+    assert restore_instance(site.context, db, None, "of-web", by=FLEET) == foreign
     site.carry_out(foreign.operation_id)
 
     assert (own.warnings, [web in warning for warning in foreign.warnings]) == ((), [True])
@@ -216,11 +217,11 @@ def test_snapshot_keeps_the_files_of_a_kernel_image_only(site: Outage) -> None:
     kernel = replace(disk, id=site.context.new_uuid(), name="kernel", format=ImageFormat.KERNEL, **files)
     snapshots = []
     for image in (disk, kernel):
-        images.add(site.db, image)
+        images.add(site.db, image, by=FLEET)
         (uuid,) = site.fill(1, image=image.name)
         snapshots.append(taken(site, uuid, image.name))
-        site.carry_out(delete_instance(site.context, uuid, None).operation_id or "")
-        images.remove(site.db, image.name)
+        site.carry_out(delete_instance(site.context, uuid, None, by=FLEET).operation_id or "")
+        images.remove(site.db, image.name, by=FLEET)
 
     images.delete_unused(site.db)
     assert images.stored_digests(site.db) == {"a" * 64, "b" * 64}
@@ -235,7 +236,7 @@ def test_migration_behind_a_restore_does_not_go_to_a_node_without_the_restored_d
     stop(site, uuid)
     execute(site.db, "UPDATE instances SET request = JSON_REMOVE(request, '$.virtual_hardware')")
     execute(site.db, "UPDATE instances SET guest = JSON_REMOVE(guest, '$.virtual_hardware')")
-    restore = restore_instance(site.context, uuid, None, snapshot.name).operation_id or ""
+    restore = restore_instance(site.context, uuid, None, snapshot.name, by=FLEET).operation_id or ""
     migration = begin(site, uuid, "n2")
     guests.report_worker(site.as_node("n2").scope, "n2", Abilities(version="1"))
 

@@ -7,6 +7,7 @@ import pytest
 from fleet.agent.changes.update import write_record
 from fleet.ledger.records import operations
 from fleet.ledger.records.snapshots import disk_snapshots
+from fleet.model.access.actor import FLEET
 from fleet.model.data_disks import as_stored
 from fleet.model.disks import Disk
 from fleet.model.errors import Conflict, Forbidden
@@ -47,14 +48,14 @@ def uuid(site: Outage) -> str:
 
 
 def restore(site: Outage, uuid: str, snapshot: str, *disks: str) -> str:
-    accepted = restore_instance(site.context, uuid, None, snapshot, disks=disks or None)
+    accepted = restore_instance(site.context, uuid, None, snapshot, disks=disks or None, by=FLEET)
     assert site.carry_out(accepted.operation_id) == "done"
     return "\n".join(accepted.warnings)
 
 
 def assert_refused(site: Outage, uuid: str, snapshot: str) -> None:
     with pytest.raises(Conflict, match=r"`--disk root --disk logs` restores only the rest; add `--disk data`"):
-        restore_instance(site.context, uuid, None, snapshot)
+        restore_instance(site.context, uuid, None, snapshot, by=FLEET)
 
 
 def next_scheduled(site: Outage) -> str:
@@ -80,7 +81,7 @@ def test_new_disk_is_overwritten_only_if_it_is_named(site: Outage, uuid: str) ->
 
 
 def test_restore_that_dies_with_its_node_keeps_its_snapshot(site: Outage, uuid: str) -> None:
-    restore_instance(site.context, uuid, None, next_scheduled(site))
+    restore_instance(site.context, uuid, None, next_scheduled(site), by=FLEET)
     execute(site.db, "UPDATE operations SET step = 'replace' WHERE kind = 'restore'")
     assert listed(site)[0].rotating
 
@@ -127,7 +128,7 @@ def test_last_copy_of_a_removed_disk_leaves_the_rotation(site: Outage, uuid: str
     change(site, uuid, *ADD_ANEW)
     assert [snapshot.rotating for snapshot in listed(site)] == [True, False, True, False]
     with pytest.raises(Conflict):  # a rotation that had read its list before
-        disk_snapshots.delete(site.db, last_copy, reason=disk_snapshots.ROTATION)
+        disk_snapshots.delete(site.db, last_copy, reason=disk_snapshots.ROTATION, by=FLEET)
 
     if is_removed_by_0_3_0:
         execute(site.db, "UPDATE disk_snapshots SET rotating = scheduled")

@@ -8,6 +8,7 @@ import pytest
 
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records.snapshots import snapshot_usage
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import DomainState, PauseReason, StopCause
 from fleet.model.errors import Conflict, DatabaseUnavailable
 from fleet.model.lifecycle import OperationKind
@@ -43,15 +44,15 @@ def assert_nothing_is_left(site: Outage) -> None:
 
 def test_refusals_name_their_cause(site: Outage) -> None:
     (uuid,) = site.fill(1)
-    adopted = adopt(site.context, "n2", put(site, "n2", foreign("old")).uuid)
+    adopted = adopt(site.context, "n2", put(site, "n2", foreign("old")).uuid, by=FLEET)
     for other, cause in ((adopted.uuid, "adopted"), (site.create("outside", external=True).uuid, "external")):
         with pytest.raises(Conflict, match=cause):
-            take_snapshot(site.context, other, None, None)
+            take_snapshot(site.context, other, None, None, by=FLEET)
     with pytest.raises(Conflict, match="store is full"):
-        take_snapshot(with_settings(site.context, snapshots_reservation_gb=10**7), uuid, None, None)
+        take_snapshot(with_settings(site.context, snapshots_reservation_gb=10**7), uuid, None, None, by=FLEET)
     node_registry.report_worker(site.db, "n1", {"version": "9.0.0"})
     with pytest.raises(Conflict, match="lacks snapshots"):
-        take_snapshot(site.context, uuid, None, None)
+        take_snapshot(site.context, uuid, None, None, by=FLEET)
     assert_nothing_is_left(site)
 
 
@@ -61,7 +62,7 @@ def test_concurrent_uploads_do_not_exceed_the_limit(site: Outage, monkeypatch: p
     fitting = int(0.001 * 2**30) // taken(site, first).size_bytes
     for _ in range(fitting - 2):
         taken(site, first)
-    racing = [take_snapshot(site.context, uuid, None, None).operation_id for uuid in (first, second)]
+    racing = [take_snapshot(site.context, uuid, None, None, by=FLEET).operation_id for uuid in (first, second)]
     both_arrive = Barrier(2, timeout=60)
     both_have_read = Barrier(2, timeout=0.5)  # the lock keeps the second one out, so the first goes on alone
     reserve = snapshot_usage.reserve
@@ -93,8 +94,8 @@ def test_concurrent_uploads_do_not_exceed_the_limit(site: Outage, monkeypatch: p
 )
 def test_cancel_leaves_nothing(site: Outage, point: str) -> None:
     (uuid,) = site.fill(1)
-    operation = take_snapshot(site.context, uuid, None, "daily").operation_id
-    fault = at(point, lambda: cancel(site.context, site.operation(operation)))
+    operation = take_snapshot(site.context, uuid, None, "daily", by=FLEET).operation_id
+    fault = at(point, lambda: cancel(site.context, site.operation(operation), by=FLEET))
     assert site.carry_out(operation, fault=fault) == "cancelled"
     assert_nothing_is_left(site)
     taken(site, uuid, "daily")
@@ -102,7 +103,7 @@ def test_cancel_leaves_nothing(site: Outage, point: str) -> None:
 
 def test_deadline_ends_a_snapshot(site: Outage) -> None:
     (uuid,) = site.fill(1)
-    operation = take_snapshot(site.context, uuid, None, None).operation_id
+    operation = take_snapshot(site.context, uuid, None, None, by=FLEET).operation_id
     fault = at("worker_after_snapshot_upload", lambda: execute(site.db, "UPDATE operations SET deadline_at = 1"))
     assert site.carry_out(operation, fault=fault) == "failed"
     assert "deadline" in (site.operation(operation).error or "")
@@ -113,10 +114,10 @@ def test_forced_stop_does_not_wait_for_the_copy(site: Outage) -> None:
     (uuid,) = site.fill(1)
 
     def stop() -> None:
-        accepted = change_power(site.context, uuid, None, OperationKind.STOP, force=True)
+        accepted = change_power(site.context, uuid, None, OperationKind.STOP, force=True, by=FLEET)
         assert site.carry_out(accepted.operation_id or "") == "done"
 
-    operation = take_snapshot(site.context, uuid, None, None).operation_id
+    operation = take_snapshot(site.context, uuid, None, None, by=FLEET).operation_id
     site.carry_out(operation, fault=at("worker_after_snapshot_upload", stop))
     assert site.operation(operation).state == "cancelled"
     assert_nothing_is_left(site)
@@ -124,15 +125,15 @@ def test_forced_stop_does_not_wait_for_the_copy(site: Outage) -> None:
 
 def test_delete_waits_for_a_snapshot_that_a_user_asked_for(site: Outage) -> None:
     (uuid,) = site.fill(1)
-    operation = take_snapshot(site.context, uuid, None, "last").operation_id
-    delete = delete_instance(site.context, uuid, None).operation_id or ""
+    operation = take_snapshot(site.context, uuid, None, "last", by=FLEET).operation_id
+    delete = delete_instance(site.context, uuid, None, by=FLEET).operation_id or ""
     assert [site.carry_out(one) for one in (delete, operation, delete)] == ["waits", "done", "done"]
     assert [(one.name, one.state) for one in listed(site)] == [("last", "ready")]
 
 
 def test_next_attempt_commits_a_snapshot_whose_manifest_is_written(site: Outage, monkeypatch) -> None:
     (uuid,) = site.fill(1)
-    requested = take_snapshot(site.context, uuid, None, None)
+    requested = take_snapshot(site.context, uuid, None, None, by=FLEET)
 
     def lose_database(*_args):
         raise DatabaseUnavailable("gone")
@@ -148,7 +149,7 @@ def test_next_attempt_commits_a_snapshot_whose_manifest_is_written(site: Outage,
 
 def test_pause_and_crash_are_shown_during_a_snapshot(site: Outage) -> None:
     (uuid,) = site.fill(1, restart="on-failure")
-    requested = take_snapshot(site.context, uuid, None, None)
+    requested = take_snapshot(site.context, uuid, None, None, by=FLEET)
 
     halt(site, uuid, DomainState.PAUSED, paused_by=PauseReason.IO_ERROR)
     assert site.instance(uuid).pause_reason == "io_error"
@@ -164,12 +165,12 @@ def test_pause_and_crash_are_shown_during_a_snapshot(site: Outage) -> None:
 def test_snapshot_records_the_size_that_an_earlier_resize_leaves(site: Outage, is_cancelled: bool) -> None:
     (uuid,) = site.fill(1, cpus=1, memory_mb=128, disk_gb=1)
     stop(site, uuid)
-    resize = resize_instance(site.context, uuid, {"cpus": 2, "memory_mb": 256, "disk_gb": 2}).operation_id
-    requested = take_snapshot(site.context, uuid, None, None)
+    resize = resize_instance(site.context, uuid, {"cpus": 2, "memory_mb": 256, "disk_gb": 2}, by=FLEET).operation_id
+    requested = take_snapshot(site.context, uuid, None, None, by=FLEET)
     assert [(one.cpus, one.memory_mb, one.disk_gb) for one in listed(site)] == [(1, 128, 1)]
 
     if is_cancelled:
-        cancel(site.context, site.operation(resize))
+        cancel(site.context, site.operation(resize), by=FLEET)
     else:
         site.carry_out(resize)
 

@@ -15,6 +15,7 @@ from fleet.disk_stream.sums import BLOCK_BYTES, SUM_BYTES, SumsWriter
 from fleet.ledger.records import operations
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.snapshots import disk_snapshots
+from fleet.model.access.actor import FLEET
 from fleet.model.base.units import GIB, MIB
 from fleet.model.errors import ApiUnavailable, Conflict, InvalidRequest
 from fleet.model.snapshots.disk_snapshot import Content, DiskSnapshot
@@ -64,7 +65,7 @@ def content_after_restore(site: Outage, uuid: str, source: DiskSnapshot) -> byte
     if site.instance(uuid).state != "stopped":
         stop(site, uuid)
     site.driver("n1").disk(uuid).write(0, b"\xff" * len(DATA))
-    assert site.carry_out(restore_instance(site.context, uuid, None, source.uuid).operation_id) == "done"
+    assert site.carry_out(restore_instance(site.context, uuid, None, source.uuid, by=FLEET).operation_id) == "done"
     return site.driver("n1").disk(uuid).read(0, len(DATA))
 
 
@@ -104,7 +105,7 @@ def test_sums_that_are_damaged_after_the_choice_mean_a_full_copy(site: Outage, u
             writer.finish()
             sums.write_bytes(other.ljust(len(content), b"\0"))
 
-    requested = take_snapshot(site.context, uuid, None, None)
+    requested = take_snapshot(site.context, uuid, None, None, by=FLEET)
     assert site.carry_out(requested.operation_id, fault=spoil) == "done"
 
     second = disk_snapshots.get(site.db, requested.uuid)
@@ -134,7 +135,7 @@ def test_copy_outlives_an_outage_and_the_lost_answer_to_each_transfer(site: Outa
         write_piece=losing_first_answer(StoreOnThisHost.write_piece),
         read_back=losing_first_answer(StoreOnThisHost.read_back),
     )
-    operation = take_snapshot(site.context, uuid, None, None).operation_id
+    operation = take_snapshot(site.context, uuid, None, None, by=FLEET).operation_id
 
     assert site.carry_out(operation, store=store, **clock.means) == "done"
     assert clock.now > 200
@@ -143,7 +144,7 @@ def test_copy_outlives_an_outage_and_the_lost_answer_to_each_transfer(site: Outa
 
 def test_upload_of_whole_files_from_before_an_upgrade_begins_anew(site: Outage, uuid: str) -> None:
     """0.4.0 has reserved the size of each file, and the upgrade has stopped its worker after the upload."""
-    requested = take_snapshot(site.context, uuid, None, None)
+    requested = take_snapshot(site.context, uuid, None, None, by=FLEET)
     operations.lease(site.db, requested.operation_id, "worker of 0.4.0", 60)
     execute(site.db, "UPDATE disk_snapshots SET size_bytes = 3, variables_size_bytes = 5, taken_at = 1")
     content = Content(3, hashlib.sha256(b"old").hexdigest())
@@ -164,7 +165,7 @@ def test_long_outage_ends_the_attempt_and_the_next_begins_anew(site: Outage, uui
             raise ApiUnavailable("it is down")
         StoreOnThisHost.write_piece(store, upload, offset, piece)
 
-    operation = take_snapshot(site.context, uuid, None, None).operation_id
+    operation = take_snapshot(site.context, uuid, None, None, by=FLEET).operation_id
     assert site.carry_out(operation, store=store_with(site, write_piece=write_piece), **Clock().means) == "retry"
     site.work()
 
@@ -181,7 +182,7 @@ def test_store_that_returns_other_bytes_gets_no_snapshot(site: Outage, uuid: str
                 file.seek(offset)
                 file.write(b"garbage")
 
-    operation = take_snapshot(site.context, uuid, None, None).operation_id
+    operation = take_snapshot(site.context, uuid, None, None, by=FLEET).operation_id
 
     assert site.carry_out(operation, fault=alter) == "failed"
     assert "does not return the disk as it was sent" in site.operation(operation).error
@@ -196,7 +197,7 @@ def test_upload_ends_at_the_limit_and_fits_just_below_it(site: Outage, uuid: str
         offsets.append(offset)
 
     set_limit(site, "0.002")
-    operation = take_snapshot(site.context, uuid, None, None).operation_id
+    operation = take_snapshot(site.context, uuid, None, None, by=FLEET).operation_id
     assert site.carry_out(operation, store=store_with(site, write_piece=write_piece)) == "failed"
     assert "SNAPSHOT_GB_MAX is 0.002" in site.operation(operation).error
     assert 0.0015 * GIB < max(offsets) < 0.002 * GIB
@@ -207,7 +208,7 @@ def test_upload_ends_at_the_limit_and_fits_just_below_it(site: Outage, uuid: str
 
 
 def test_only_a_scheduled_copy_keeps_to_the_rate(site: Outage, uuid: str) -> None:
-    cluster_config.store(site.db, "SNAPSHOT_RATE_MB", "2")
+    cluster_config.store(site.db, "SNAPSHOT_RATE_MB", "2", by=FLEET)
     site.context.configuration.forget()
     clock = Clock()
     start_scheduled(site)
@@ -215,12 +216,12 @@ def test_only_a_scheduled_copy_keeps_to_the_rate(site: Outage, uuid: str) -> Non
 
     assert site.carry_out(scheduled.operation_uuid, **clock.means) == "done"
     assert clock.now == pytest.approx(2)
-    assert site.carry_out(take_snapshot(site.context, uuid, None, None).operation_id, **clock.means) == "done"
+    assert site.carry_out(take_snapshot(site.context, uuid, None, None, by=FLEET).operation_id, **clock.means) == "done"
     assert clock.now == pytest.approx(2)
 
 
 def test_node_sends_only_the_parts_of_its_own_snapshot(site: Outage, uuid: str) -> None:
-    leased = operations.lease(site.db, take_snapshot(site.context, uuid, None, None).operation_id, "w", 60)
+    leased = operations.lease(site.db, take_snapshot(site.context, uuid, None, None, by=FLEET).operation_id, "w", 60)
     node = site.as_node("n1")
 
     def send(method: str, path: str, content: bytes = b"", name: str = "n1"):

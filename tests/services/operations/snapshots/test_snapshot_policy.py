@@ -8,6 +8,7 @@ import pytest
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.snapshots import coverage, snapshot_policies, snapshot_schedules
+from fleet.model.access.actor import FLEET
 from fleet.model.instances.update import InstanceUpdate
 from fleet.model.snapshots.snapshot_policy import CLUSTER
 from fleet.services.operations.changes.update import update_instance
@@ -93,8 +94,8 @@ def test_policy_covers_present_and_future_guests_once_in_each_window(site: Outag
     ]
     assert {guest.uuid for guest in coverage.listing(site.db, None, 2)} == {left_out, adopted}
 
-    update_instance(site.context, present, None, InstanceUpdate(snapshot_policy="off"))
-    update_instance(site.context, left_out, None, InstanceUpdate(snapshot_policy="on"))
+    update_instance(site.context, present, None, InstanceUpdate(snapshot_policy="off"), by=FLEET)
+    update_instance(site.context, left_out, None, InstanceUpdate(snapshot_policy="on"), by=FLEET)
     assert nights.run(1) == [left_out, future]
 
 
@@ -179,7 +180,7 @@ def test_rotation_follows_keep_and_a_change_of_policy_deletes_nothing_unasked(si
     nights.run(5)
     assert rotating(site) == [True, True, False, False, False]
 
-    update_instance(site.context, uuid, None, InstanceUpdate(snapshot_every_seconds=DAY, snapshot_keep=1))
+    update_instance(site.context, uuid, None, InstanceUpdate(snapshot_every_seconds=DAY, snapshot_keep=1), by=FLEET)
     assert rotating(site) == [False] * 5
     assert rows(site.db, "SELECT policy, keep FROM snapshot_schedules") == [{"policy": None, "keep": 1}]
 
@@ -189,7 +190,7 @@ def test_snapshots_of_an_ended_schedule_survive_the_policy(site: Outage, nights:
     nights.set_policy(keep=1)
     assert nights.run(0, "12:00") == [uuid]  # by its own schedule
 
-    update_instance(site.context, uuid, None, InstanceUpdate(snapshot_every_seconds=0))
+    update_instance(site.context, uuid, None, InstanceUpdate(snapshot_every_seconds=0), by=FLEET)
     nights.run(1)
     nights.run(2)
 

@@ -4,6 +4,7 @@ import pytest
 
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.records import images, operations
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import DomainState, StopCause
 from fleet.model.errors import InvalidRequest
 from fleet.model.image import Image, ImageFile, ImageFormat
@@ -106,7 +107,7 @@ def test_limit_does_not_count_the_snapshot_that_is_replaced(site: Outage) -> Non
     new, *kept = next_day(site)
     assert (new != old, kept) == (True, manual)
 
-    update_instance(site.context, uuid, None, InstanceUpdate(snapshot_keep=2))
+    update_instance(site.context, uuid, None, InstanceUpdate(snapshot_keep=2), by=FLEET)
     assert next_day(site) == [new, *manual]
 
 
@@ -114,7 +115,7 @@ def test_snapshots_leave_the_rotation_with_their_disk(site: Outage) -> None:
     (uuid,) = site.fill(1, snapshot_every_seconds=DAY, snapshot_keep=1)
     (before_restore,) = next_day(site)
     stop(site, uuid)
-    site.carry_out(restore_instance(site.context, uuid, None, before_restore).operation_id or "")
+    site.carry_out(restore_instance(site.context, uuid, None, before_restore, by=FLEET).operation_id or "")
     next_day(site)
     before_rebuild, _ = next_day(site)
     site.run(site.evacuate(rebuild=True))
@@ -122,7 +123,7 @@ def test_snapshots_leave_the_rotation_with_their_disk(site: Outage) -> None:
     assert next_day(site)[1:] == [before_rebuild, before_restore]
     assert [one.rotating for one in listed(site)] == [True, False, False]
 
-    site.carry_out(delete_instance(site.context, uuid, None).operation_id or "")
+    site.carry_out(delete_instance(site.context, uuid, None, by=FLEET).operation_id or "")
     assert len(next_day(site)) == 3
     assert (any(one.rotating for one in listed(site)), site.count("snapshot_schedules")) == (False, 0)
 
@@ -132,7 +133,7 @@ def test_drain_and_delete_cancel_a_scheduled_snapshot(site: Outage) -> None:
     start_scheduled(site)
     assert site.run(site.drain()).state == "done"
     start_scheduled(site)
-    assert site.carry_out(delete_instance(site.context, uuid, None).operation_id or "") == "done"
+    assert site.carry_out(delete_instance(site.context, uuid, None, by=FLEET).operation_id or "") == "done"
     assert site.count("operations WHERE kind = 'snapshot' AND state = 'cancelled'") == 2
     assert listed(site) == []
 
@@ -163,7 +164,7 @@ def test_update_starts_changes_and_ends_a_schedule(site: Outage) -> None:
     (uuid,) = site.fill(1)
 
     def updated(**fields: int) -> list[tuple[int, int]]:
-        update_instance(site.context, uuid, None, InstanceUpdate(**fields))
+        update_instance(site.context, uuid, None, InstanceUpdate(**fields), by=FLEET)
         return [(row["every_us"] // 10**6, row["keep"]) for row in rows(site.db, "SELECT * FROM snapshot_schedules")]
 
     request = site.instance(uuid).request
@@ -178,11 +179,11 @@ def test_update_starts_changes_and_ends_a_schedule(site: Outage) -> None:
 def test_schedule_counts_on_the_default_disk(site: Outage) -> None:
     file = ImageFile("a" * 64, 1)
     image = Image(id="i", name="debian", format=ImageFormat.QCOW2, arch="amd64", min_disk_gb=3, file=file)
-    images.add(site.db, image)
+    images.add(site.db, image, by=FLEET)
 
     def create(**fields: object) -> Created | Refusal:
         body = {"cpus": 1, "memory_mb": 64, "snapshot_every_seconds": DAY, **fields}
-        return create_instance(site.context, "system", InstanceRequest.model_validate(body))
+        return create_instance(site.context, "system", InstanceRequest.model_validate(body), by=FLEET)
 
     assert site.instance(create(image="debian").uuid).disk_gb == 3
     for without_disk in ({"image": "debian", "disk_gb": 0}, {"image": "unregistered"}):
@@ -223,7 +224,7 @@ def test_change_of_power_cancels_a_scheduled_snapshot(site: Outage, kind: str, *
 def test_start_waits_for_the_snapshot_of_a_user(site: Outage) -> None:
     (uuid,) = site.fill(1)
     stop(site, uuid)
-    requested = take_snapshot(site.context, uuid, None, None)
+    requested = take_snapshot(site.context, uuid, None, None, by=FLEET)
 
     start = power(site, uuid, "start")
 

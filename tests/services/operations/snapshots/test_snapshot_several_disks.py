@@ -7,6 +7,7 @@ import pytest
 from fleet.hypervisor.simulated.state import read_state
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.snapshots import snapshot_usage
+from fleet.model.access.actor import FLEET
 from fleet.model.disks import Disk
 from fleet.model.errors import Conflict, Forbidden, InvalidRequest
 from fleet.model.storage.storage_pools import PoolSample
@@ -57,7 +58,7 @@ def test_every_held_disk_is_stored_counted_and_rebuilt(site: Outage, uuid: str) 
     assert (first.left_out, store_of(site).manifest(first.uuid).format) == ((CACHE,), 2)
 
     set_limit(site, "0.001")  # enough for one more disk
-    assert site.carry_out(take_snapshot(site.context, uuid, None, None).operation_id) == "failed"
+    assert site.carry_out(take_snapshot(site.context, uuid, None, None, by=FLEET).operation_id) == "failed"
 
     execute(site.db, "DELETE FROM disk_snapshots")
     list(rebuild(site.db, store_of(site), "test", dry_run=False))
@@ -87,13 +88,13 @@ def test_create_changes_only_the_options_that_it_names(site: Outage, uuid: str) 
 
 def test_restore_adds_a_removed_disk_keeps_a_larger_one_and_names_those_it_leaves(site: Outage, uuid: str) -> None:
     change(site, uuid, RemoveDisk("logs"), UpdateDisk("data", size_gb=5), AddDisk(Disk("new", 1)))
-    accepted = restore_instance(site.context, uuid, None, "first")
+    accepted = restore_instance(site.context, uuid, None, "first", by=FLEET)
 
     assert "does not change the disks cache, new" in accepted.warnings[0]
     assert "adds the disk logs" in accepted.warnings[1]
-    assert restore_instance(site.context, uuid, None, "first").operation_id == accepted.operation_id
+    assert restore_instance(site.context, uuid, None, "first", by=FLEET).operation_id == accepted.operation_id
     with pytest.raises(Conflict, match="unfinished restore"):
-        migrate_instance(site.context, site.instance(uuid), None)
+        migrate_instance(site.context, site.instance(uuid), None, by=FLEET)
     assert site.carry_out(accepted.operation_id) == "done"
     assert_has(site, uuid, Disk("data", 5), CACHE, Disk("new", 1), LOGS)
 
@@ -101,11 +102,11 @@ def test_restore_adds_a_removed_disk_keeps_a_larger_one_and_names_those_it_leave
 @pytest.mark.parametrize("ending", ["cancel", "damage"])
 def test_restore_that_changes_nothing_releases_its_disks(site: Outage, uuid: str, ending: str) -> None:
     change(site, uuid, RemoveDisk("logs"), RemoveDisk("data"), AddDisk(Disk("data", 1, "bulk")))
-    operation = restore_instance(site.context, uuid, None, "first", disks=["data", "logs"]).operation_id
+    operation = restore_instance(site.context, uuid, None, "first", disks=["data", "logs"], by=FLEET).operation_id
     assert site.instance(uuid).data_disks == (CACHE, Disk("data", 2, "bulk"), LOGS)
 
     if ending == "cancel":
-        cancel(site.context, site.operation(operation))
+        cancel(site.context, site.operation(operation), by=FLEET)
     else:
         last = store_of(site).folder / listed(site)[0].uuid / "disk-logs.qcow2"
         last.write_bytes(bytes(last.stat().st_size))
@@ -119,25 +120,25 @@ def test_restore_in_doubt_keeps_its_disks_charged_and_can_be_repeated(site: Outa
     site.set_faults(
         "n1", {"failures": {"install_disk": {"probability": 1.0, "fault": "unfinished", "transient": False}}}
     )
-    assert site.carry_out(restore_instance(site.context, uuid, None, "first").operation_id) == "failed"
+    assert site.carry_out(restore_instance(site.context, uuid, None, "first", by=FLEET).operation_id) == "failed"
     assert site.instance(uuid).unconfirmed_disks == ("logs",)
     with pytest.raises(Conflict, match="disk logs"):
-        take_snapshot(site.context, uuid, None, None)
+        take_snapshot(site.context, uuid, None, None, by=FLEET)
 
     site.set_faults("n1", {})
-    assert site.carry_out(restore_instance(site.context, uuid, None, "first").operation_id) == "done"
+    assert site.carry_out(restore_instance(site.context, uuid, None, "first", by=FLEET).operation_id) == "done"
     assert_has(site, uuid, DATA, CACHE, LOGS)
 
 
 def test_restore_brings_no_disk_back_into_a_closed_pool(site: Outage, uuid: str, monkeypatch) -> None:
     monkeypatch.setattr("fleet.model.storage.closed_pools.SYSTEM", "another")  # the rig has no tenant
     change(site, uuid, RemoveDisk("logs"))
-    cluster_config.store(site.db, "POOLS_CLOSED_TO_TENANTS", "default,bulk")
+    cluster_config.store(site.db, "POOLS_CLOSED_TO_TENANTS", "default,bulk", by=FLEET)
     site.context.configuration.forget()
 
     with pytest.raises(Forbidden, match="disk logs needs another pool"):
-        restore_instance(site.context, uuid, None, "first")
-    others = restore_instance(site.context, uuid, None, "first", disks=["root", "data"])
+        restore_instance(site.context, uuid, None, "first", by=FLEET)
+    others = restore_instance(site.context, uuid, None, "first", disks=["root", "data"], by=FLEET)
     assert site.carry_out(others.operation_id) == "done"
 
 
@@ -150,7 +151,7 @@ def test_restore_needs_room_for_a_removed_disk(site: Outage, uuid: str) -> None:
     change(site, uuid, RemoveDisk("logs"), AddDisk(Disk("other", 60, "bulk")))
     assert "needs room for the disk logs" in refusal(507)
     assert_has(site, uuid, DATA, CACHE, Disk("other", 60, "bulk"))
-    second = take_snapshot(site.context, uuid, None, None)
+    second = take_snapshot(site.context, uuid, None, None, by=FLEET)
     assert "unfinished snapshot" in refusal(409)
     site.carry_out(second.operation_id)
     change(site, uuid, *(AddDisk(Disk(name, 1)) for name in "abcde"))

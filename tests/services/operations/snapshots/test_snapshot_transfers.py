@@ -5,6 +5,7 @@ import hashlib
 import pytest
 
 from fleet.ledger.records import operations
+from fleet.model.access.actor import FLEET
 from fleet.model.base.units import MIB
 from fleet.services.access.authentication import Caller
 from fleet.services.inventory import nodes
@@ -35,7 +36,9 @@ def test_node_reads_only_what_it_restores_while_it_holds_the_lease(site: Outage)
     (uuid,) = site.fill(1)
     stop(site, uuid)
     source = taken(site, uuid)
-    leased = operations.lease(site.db, restore_instance(site.context, uuid, None, source.uuid).operation_id, "w", 60)
+    leased = operations.lease(
+        site.db, restore_instance(site.context, uuid, None, source.uuid, by=FLEET).operation_id, "w", 60
+    )
     disk = f"disks/root/files/{source.uuid}"
 
     assert hashlib.sha256(read(site, "n1", leased, disk).content).hexdigest() == source.sha256
@@ -48,6 +51,6 @@ def test_node_reads_only_what_it_restores_while_it_holds_the_lease(site: Outage)
 
 def test_node_that_takes_a_snapshot_reads_none(site: Outage) -> None:
     (uuid,) = site.fill(1)
-    leased = operations.lease(site.db, take_snapshot(site.context, uuid, None, None).operation_id, "w", 60)
+    leased = operations.lease(site.db, take_snapshot(site.context, uuid, None, None, by=FLEET).operation_id, "w", 60)
 
     assert read(site, "n1", leased, "variables").status_code == 403

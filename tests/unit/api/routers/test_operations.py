@@ -23,7 +23,7 @@ from fleet.model.operations.progress import ProgressReport
 )
 def test_the_answer_has_the_percentage_of_the_stored_progress(stored: str, percent: int | None) -> None:
     values = dict.fromkeys(field.name for field in fields(OperationView))
-    values |= dict.fromkeys(("uuid", "instance_uuid", "namespace", "step"), "any")
+    values |= dict.fromkeys(("uuid", "instance_uuid", "namespace", "step", "requested_by"), "any")
     values |= {"kind": "migrate", "state": "running", "params": {}}
     values |= dict.fromkeys(("attempts", "attempts_max", "created_at", "updated_at"), 1)
     values["progress"] = stored

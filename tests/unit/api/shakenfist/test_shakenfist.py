@@ -20,6 +20,7 @@ from fleet.api.shakenfist.routes import router
 from fleet.config import load_settings
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import namespace_keys, namespaces
+from fleet.model.access.actor import FLEET
 from fleet.model.access.rights import VIEWER
 from fleet.services.access.authentication import Caller, hashed
 from fleet.services.operations.node import node_queries
@@ -431,7 +432,7 @@ def test_unusable_secret_is_refused_and_not_repeated(api, monkeypatch):
     assert "already has a key named ci" in api.refused(409, "POST", KEYS, {"key_name": "ci", "key": "x" * 16})
     in_file = {"key_name": "admin-file.host", "key": SECRET}
     assert "ADMIN_KEY_FILE" in api.refused(409, "PUT", "/sf/auth/namespaces/system/keys", in_file)
-    namespace_keys.replace_key(api.db, "system", "admin-file.host", hashed(SECRET))
+    namespace_keys.replace_key(api.db, "system", "admin-file.host", hashed(SECRET), by=FLEET)
     twin = {"key_name": "twin", "key": SECRET}
     assert "key admin-file.host has this secret" in api.refused(409, "POST", "/sf/auth/namespaces/system/keys", twin)
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from fleet.model.access.actor import FLEET
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operations.operation import StoredOperation
 
@@ -24,5 +25,6 @@ def test_the_disks_of_a_repair_are_no_source_although_they_share_its_key(
         attempts_max=3,
         deadline_at=None,
         params={"unconfirmed": unconfirmed},
+        requested_by=FLEET,
     )
     assert operation.unconfirmed_source_id == expected

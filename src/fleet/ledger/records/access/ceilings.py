@@ -10,6 +10,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Source, Sql, to_json
 from fleet.ledger.records import events
 from fleet.ledger.records.access import namespaces
+from fleet.model.access.actor import Actor
 from fleet.model.errors import NoSuch
 from fleet.model.expected_values import Values, require_unchanged
 from fleet.model.rate_limits import RateLimits
@@ -35,7 +36,7 @@ def get_with_errors(db: Database, namespace: str) -> tuple[RateLimits, int]:
 
 
 def change(
-    db: Database, namespace: str, changes: Mapping[str, int], *, expected: Values | None = None, by: str
+    db: Database, namespace: str, changes: Mapping[str, int], *, expected: Values | None = None, by: Actor
 ) -> RateLimits:
     def work(conn: Connection) -> RateLimits:
         if not namespaces.TOUCH.run(conn, name=namespace).rowcount:

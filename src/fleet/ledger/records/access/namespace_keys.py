@@ -16,6 +16,7 @@ from fleet.ledger.records.access import namespaces, revocations
 from fleet.ledger.records.access.revocations import AT_ONCE, Kind, Revocation
 from fleet.ledger.records.requests import idempotency
 from fleet.ledger.records.requests.idempotency import Keyed
+from fleet.model.access.actor import RECONCILER, Actor
 from fleet.model.access.rights import OWNER, Rights, Role
 from fleet.model.base.timestamps import iso
 from fleet.model.errors import Conflict
@@ -145,7 +146,7 @@ def create_key(
     *,
     rights: Rights = OWNER,
     keyed: Keyed | None = None,
-    by: str = "",
+    by: Actor,
 ) -> KeyView | None:
     """Store a key, replacing an expired one of that name. Return None if the namespace does not exist."""
     where = {"namespace": namespace, "name": name}
@@ -172,7 +173,7 @@ def rotate_key(
     grace_us: int,
     same_lifetime: bool,
     keyed: Keyed | None = None,
-    by: str = "",
+    by: Actor,
 ) -> KeyView | None:
     """Replace a key's secret; the old one stays valid for `grace_us`. Return None if the key does not exist.
 
@@ -204,7 +205,7 @@ def rotate_key(
     return db.unit(work, on_lost=lambda: _read_key_back(db, where, secret.key_hash))
 
 
-def replace_key(db: Database, namespace: str, name: str, key_hash: str, *, by: str = "") -> None:
+def replace_key(db: Database, namespace: str, name: str, key_hash: str, *, by: Actor) -> None:
     """Store the key of an `ADMIN_KEY_FILE`. It never expires, and replaces any key of that name."""
 
     def work(conn: Connection) -> None:
@@ -227,7 +228,7 @@ def delete_key(
     keep_one: bool = False,
     tombstone: bool = False,
     expected: Values | None = None,
-    by: str = "",
+    by: Actor,
 ) -> bool:
     """Return False if the key does not exist.
 
@@ -274,7 +275,7 @@ def forget_expired_keys(conn: Connection, binds: dict[str, Any]) -> int:
     removed = 0
     for row in LONG_EXPIRED.run(conn, binds).all():
         if DELETE_EXPIRED.run(conn, binds, namespace=row.namespace, name=row.name).rowcount:
-            events.record(conn, "namespace", row.namespace, "expired key removed", {"key": row.name}, by="reconciler")
+            events.record(conn, "namespace", row.namespace, "expired key removed", {"key": row.name}, by=RECONCILER)
             removed += 1
     return removed
 
@@ -318,7 +319,7 @@ def _credentials_of(row: Any) -> list[Credential]:
 
 
 def _record(
-    conn: Connection, where: dict[str, str], message: str, keyed: Keyed | None, by: str, **more: int
+    conn: Connection, where: dict[str, str], message: str, keyed: Keyed | None, by: Actor, **more: int
 ) -> KeyView:
     """Write the event and the idempotent answer for a key that was just stored."""
     key = _key_view(where["namespace"], GET.run(conn, where).one())

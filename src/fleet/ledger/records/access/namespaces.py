@@ -15,6 +15,7 @@ from fleet.ledger.records import events
 from fleet.ledger.records.access import revocations
 from fleet.ledger.records.requests import idempotency
 from fleet.ledger.records.requests.idempotency import Keyed
+from fleet.model.access.actor import Actor
 from fleet.model.errors import Conflict
 
 _NAMESPACE = "SELECT name, created_at, deleted_at FROM namespaces"
@@ -66,7 +67,7 @@ def listing(db: Database, limit: int, after: str = "") -> list[NamespaceView]:
         return [_view(row) for row in LIST.run(conn, limit=limit, after=after)]
 
 
-def create(db: Database, name: str, keyed: Keyed | None = None, *, by: str = "") -> NamespaceView:
+def create(db: Database, name: str, keyed: Keyed | None = None, *, by: Actor) -> NamespaceView:
     """Raise Conflict if a namespace has or had this name."""
     attempts: list[NamespaceView] = []
 
@@ -97,7 +98,7 @@ def ensure(db: Database, name: str) -> None:
     db.unit(lambda conn: INSERT_MISSING.run(conn, name=name).rowcount)
 
 
-def delete(db: Database, name: str, *, by: str = "") -> bool:
+def delete(db: Database, name: str, *, by: Actor) -> bool:
     """Delete a namespace and its keys. Return False if it does not exist; raise Conflict if it is not empty."""
     attempted = False
 

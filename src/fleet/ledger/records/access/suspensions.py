@@ -7,6 +7,7 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Source, Sql
 from fleet.ledger.records import events
+from fleet.model.access.actor import Actor
 
 SUSPEND = Sql("""
     UPDATE namespace_keys SET suspended = 1
@@ -26,7 +27,7 @@ class SuspendedKey(NamedTuple):
     name: str
 
 
-def suspend(conn: Connection, spared_namespace: str, spared_prefix: str, *, by: str) -> None:
+def suspend(conn: Connection, spared_namespace: str, spared_prefix: str, *, by: Actor) -> None:
     SUSPEND.run(conn, spared_namespace=spared_namespace, spared_pattern=f"{spared_prefix}%")
     if keys := listing(conn):
         events.record(conn, "cluster", "cluster", "keys suspended", {"keys": len(keys)}, "warning", by=by)
@@ -36,7 +37,7 @@ def listing(source: Source) -> list[SuspendedKey]:
     return [SuspendedKey(**row) for row in SUSPENDED.all(source)]
 
 
-def confirm(db: Database, *, by: str) -> list[SuspendedKey]:
+def confirm(db: Database, *, by: Actor) -> list[SuspendedKey]:
     """Return the keys that work again."""
 
     def work(conn: Connection) -> list[SuspendedKey]:

@@ -17,6 +17,7 @@ from fleet.ledger.nodes import samples
 from fleet.ledger.records import events
 from fleet.ledger.records.control_plane import summaries
 from fleet.ledger.records.control_plane.summaries import Subject
+from fleet.model.access.actor import ACTOR_CHARACTERS_MAX, FLEET, Actor
 from fleet.model.config.cluster_config import CLUSTER_KEYS, ClusterConfig, cluster_key, default_of, parse_cluster_value
 from fleet.model.config.config_value import format_value
 from fleet.model.config.recovery_defaults import RecoveryBasis
@@ -93,7 +94,7 @@ def store_basis(conn: Connection, basis: RecoveryBasis) -> None:
     for name, new in basis.defaults.items():
         old = earlier.defaults[name]
         if name not in stored and new != old:
-            events.record(conn, "cluster", "config", DEFAULT_CHANGED, {"key": name, "old": old, "new": new})
+            events.record(conn, "cluster", "config", DEFAULT_CHANGED, {"key": name, "old": old, "new": new}, by=FLEET)
 
 
 def store(
@@ -102,7 +103,7 @@ def store(
     value: str | None,
     *,
     expected: Values | None = None,
-    by: str = "",
+    by: Actor,
     reservations: Mapping[str, Any] | None = None,
 ) -> ConfigEntry:
     """Set a key, or reset it with None. An overcommit ratio changes the limits of all nodes before this returns.
@@ -118,7 +119,7 @@ def store(
         if new is None:
             DELETE.run(conn, name=name)
         elif new != old:
-            STORE.run(conn, name=name, value=new, by=by[: events.BY_CHARACTERS])
+            STORE.run(conn, name=name, value=new, by=by[:ACTOR_CHARACTERS_MAX])
         if new != old:
             default = default_of(name, *_read(conn))
             require_unchanged(expected, {"value": old or default}, {"value": new or default})
@@ -140,7 +141,7 @@ def reset(
     key: str,
     *,
     expected: Values | None = None,
-    by: str = "",
+    by: Actor,
     reservations: Mapping[str, Any] | None = None,
 ) -> ConfigEntry:
     return store(db, key, None, expected=expected, by=by, reservations=reservations)

@@ -9,6 +9,7 @@ from sqlalchemy import Connection
 from fleet.ledger.db.statements import Batch, Record, Source, Sql, each
 from fleet.ledger.records import events
 from fleet.ledger.records.access import namespaces
+from fleet.model.access.actor import Actor
 from fleet.model.base.timestamps import iso
 from fleet.model.conditions.condition import Condition, ConditionKind, Severity
 from fleet.model.conditions.notification import Tracked
@@ -90,7 +91,7 @@ def mutes(source: Source) -> dict[str, int]:
     return {row["id"]: row["ends_at"] for row in MUTES.all(source)}
 
 
-def mute(conn: Connection, condition_id: str, seconds: int, by: str, *, expected: Values | None = None) -> None:
+def mute(conn: Connection, condition_id: str, seconds: int, by: Actor, *, expected: Values | None = None) -> None:
     namespaces.TOUCH.run(conn, name=SYSTEM)  # a mute that does not exist yet has no row to lock
     require_as_expected(expected, {"muted_until": iso(mutes(conn).get(condition_id))})
     FORGET_MUTES.run(conn)

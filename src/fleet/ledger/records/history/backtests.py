@@ -10,6 +10,7 @@ from sqlalchemy.exc import IntegrityError
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, to_json
+from fleet.model.access.actor import Actor
 
 KEPT: Final = 20
 SILENT_SECONDS_MAX: Final = 60
@@ -65,7 +66,7 @@ def newest(db: Database) -> list[Backtest]:
     return NEWEST.load(Backtest, db, limit=KEPT)
 
 
-def begin(db: Database, backtest_id: str, request: Mapping[str, Any], by: str) -> bool:
+def begin(db: Database, backtest_id: str, request: Mapping[str, Any], by: Actor) -> bool:
     """Return False if another back-test runs. The oldest ones are deleted."""
 
     def work(conn: Connection) -> bool:

@@ -7,6 +7,7 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Sql
 from fleet.ledger.records import events
+from fleet.model.access.actor import FLEET
 
 USAGE = "usage"
 USAGE_SECONDS = 3600
@@ -29,7 +30,7 @@ def record(db: Database, memory: Mapping[str, tuple[int, int]], *, node_id: int 
         uuids = DUE.scalars(conn, **values)
         for uuid in uuids:
             rss_kb, actual_kb = memory[uuid]
-            events.record(batch, "instance", uuid, USAGE, {"rss kb": rss_kb, "actual kb": actual_kb})
+            events.record(batch, "instance", uuid, USAGE, {"rss kb": rss_kb, "actual kb": actual_kb}, by=FLEET)
         batch.send()
         return len(uuids)
 

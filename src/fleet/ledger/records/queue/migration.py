@@ -91,7 +91,7 @@ def request_finish(db: Database, uuid: str, max_pause_seconds: int, event: event
     def write(conn: Connection) -> bool:
         if not REQUEST_FINISH.run(conn, uuid=uuid, seconds=max_pause_seconds).rowcount:
             return False
-        events.record(conn, **event._asdict())
+        event.write(conn)
         return True
 
     return db.unit(write)

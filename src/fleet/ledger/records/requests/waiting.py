@@ -86,7 +86,7 @@ def enqueue(
         last_place_us = LAST_PLACE.scalar(conn, uuid=new.uuid)
         BEGIN.run(conn, uuid=new.uuid, reason=reason, seconds=seconds, last_place_us=last_place_us)
         payload = {"reason": reason, "seconds": seconds, "decision": decision_id}
-        events.record(conn, "instance", new.uuid, "instance waits for capacity", payload)
+        events.record(conn, "instance", new.uuid, "instance waits for capacity", payload, by=new.by)
         if task is not None:  # it makes room for the instance
             tasks.insert(conn, task, seconds)
         db.fault("api_before_wait_commit")

@@ -24,6 +24,7 @@ from fleet.ledger.db.statements import Batch, Record, Source, Sql, each, from_ro
 from fleet.ledger.records import events
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.snapshots import descents, saved_guests, snapshot_holds, snapshot_schedules
+from fleet.model.access.actor import FLEET, Actor
 from fleet.model.disks import DEFAULT_POOL, disks_from_json
 from fleet.model.errors import Conflict
 from fleet.model.snapshots import snapshot_chains
@@ -303,7 +304,7 @@ def keep_for(db: Database, snapshot: DiskSnapshot, disk_names: Sequence[str]) ->
     def work(conn: Connection) -> None:
         if KEEP.run(conn, uuid=snapshot.uuid).rowcount:
             payload = {"snapshot": snapshot.uuid, "name": snapshot.name, "disks": disk_names}
-            events.record(conn, "instance", snapshot.instance_uuid, "snapshot left the rotation", payload)
+            events.record(conn, "instance", snapshot.instance_uuid, "snapshot left the rotation", payload, by=FLEET)
 
     db.unit(work)
 
@@ -343,7 +344,7 @@ def renew_import(db: Database, uuid: str) -> bool:
     return db.unit(lambda conn: RENEW_IMPORT.run(conn, uuid=uuid).rowcount == 1)
 
 
-def complete_import(db: Database, snapshot: DiskSnapshot, *, by: str) -> None:
+def complete_import(db: Database, snapshot: DiskSnapshot, *, by: Actor) -> None:
     """Make it ready. If it has expired or its namespace is deleted, have its files removed instead."""
 
     def work(conn: Connection) -> None:
@@ -364,7 +365,7 @@ def abandon(db: Database, uuid: str) -> None:
     db.unit(lambda conn: ABANDON.run(conn, uuid=uuid))
 
 
-def delete(db: Database, snapshot: DiskSnapshot, *, reason: str, by: str = "") -> None:
+def delete(db: Database, snapshot: DiskSnapshot, *, reason: str, by: Actor) -> None:
     """Mark a complete snapshot as deleted. Raises Conflict if an instance is getting its disk from it.
 
     One with sums is only hidden at first, because the store may have a child that the ledger does not know.
@@ -462,6 +463,6 @@ def _row(snapshot: DiskSnapshot) -> dict[str, Any]:
     }
 
 
-def _record(conn: Connection, message: str, snapshot: DiskSnapshot, reason: str, by: str) -> None:
+def _record(conn: Connection, message: str, snapshot: DiskSnapshot, reason: str, by: Actor) -> None:
     payload = {"snapshot": snapshot.uuid, "name": snapshot.name, "instance": snapshot.instance_uuid, "reason": reason}
     events.record(conn, "namespace", snapshot.namespace, message, payload, by=by)

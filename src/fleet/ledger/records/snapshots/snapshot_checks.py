@@ -15,6 +15,7 @@ from fleet.ledger.records import events
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.ledger.records.snapshots.disk_snapshots import LOCK, ROWS_MAX
+from fleet.model.access.actor import FLEET
 from fleet.model.snapshots.disk_snapshot import Damage, DiskSnapshot
 from fleet.model.snapshots.snapshot_chains import StoredFile
 
@@ -147,9 +148,9 @@ def record(conn: Connection, check: Check) -> None:
         return
     payload = {"snapshot": uuid, "file": snapshot.file_name(check.part), "names": names}
     if check.damage:
-        events.record(conn, "namespace", snapshot.namespace, "snapshot damaged", payload, "warning")
+        events.record(conn, "namespace", snapshot.namespace, "snapshot damaged", payload, "warning", by=FLEET)
     else:
-        events.record(conn, "namespace", snapshot.namespace, "snapshot repaired", payload)
+        events.record(conn, "namespace", snapshot.namespace, "snapshot repaired", payload, by=FLEET)
 
 
 def update_verified(conn: Connection, snapshot: DiskSnapshot) -> None:

@@ -11,6 +11,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Source, Sql, from_row
 from fleet.ledger.records import events
 from fleet.ledger.records.access import namespaces
+from fleet.model.access.actor import Actor
 from fleet.model.errors import NoSuch
 from fleet.model.expected_values import Values, require_as_expected, require_unchanged
 from fleet.model.snapshots.snapshot_coverage import Cover
@@ -73,7 +74,7 @@ def of_instance(source: Source, uuid: str) -> SnapshotPolicy | None:
 
 
 def change(
-    db: Database, scope: str, changes: Mapping[str, Any], *, expected: Values | None = None, by: str
+    db: Database, scope: str, changes: Mapping[str, Any], *, expected: Values | None = None, by: Actor
 ) -> SnapshotPolicy:
     """Create a policy, or change the given values. Raises InvalidRequest."""
 
@@ -92,7 +93,7 @@ def change(
     return db.unit(work)
 
 
-def remove(db: Database, scope: str, *, expected: Values | None = None, by: str) -> None:
+def remove(db: Database, scope: str, *, expected: Values | None = None, by: Actor) -> None:
     """Its snapshots leave the rotation, so that no other policy deletes them."""
 
     def work(conn: Connection) -> None:
@@ -127,7 +128,7 @@ def _shown(policy: SnapshotPolicy) -> Values:
     return _values(policy) | {"window": policy.window or None}
 
 
-def _record(conn: Connection, scope: str, message: str, payload: Mapping[str, Any], by: str) -> None:
+def _record(conn: Connection, scope: str, message: str, payload: Mapping[str, Any], by: Actor) -> None:
     if scope == CLUSTER:
         events.record(conn, "cluster", "cluster", message, payload, by=by)
     else:

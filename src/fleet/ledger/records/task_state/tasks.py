@@ -17,6 +17,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Record, Source, Sql, each, from_row, to_json
 from fleet.ledger.nodes import surveys
 from fleet.ledger.records import events
+from fleet.model.access.actor import ACTOR_CHARACTERS_MAX, Actor
 from fleet.model.base.stored_form import StoredForm
 from fleet.model.errors import Conflict
 from fleet.model.operations.progress import ProgressReport
@@ -128,7 +129,7 @@ def insert(conn: Connection, task: Task, deadline_seconds: int) -> Task:
         surveys.mark_fenced(conn, task.node)
     columns = {"details": to_json(task.details), "params": to_json(task.params)}
     try:
-        INSERT.run(conn, vars(task), **columns, by=task.by[: events.BY_CHARACTERS], deadline_seconds=deadline_seconds)
+        INSERT.run(conn, vars(task), **columns, by=task.by[:ACTOR_CHARACTERS_MAX], deadline_seconds=deadline_seconds)
     except IntegrityError:
         require_none_running(conn, task.kind, task.node)
         raise Conflict(f"another {task.kind} task ran at the same time; try again") from None
@@ -192,9 +193,9 @@ def take_over(conn: Connection, task_id: str, lease_number: int) -> None:
     TAKE_OVER.run(conn, id=task_id, number=lease_number)
 
 
-def finish(conn: Connection, task: Task, state: TaskState, reason: str, by: str | None = None) -> bool:
-    """End a task and its unstarted moves. Unless an operator (`by`) ends it, its lease number must match."""
-    lease_number = task.lease_number if by is None else None
+def finish(conn: Connection, task: Task, state: TaskState, reason: str, ended_by: Actor | None = None) -> bool:
+    """End a task and its unstarted moves. Without `ended_by` it ends by itself, and its lease number must match."""
+    lease_number = task.lease_number if ended_by is None else None
     if not FINISH.run(conn, id=task.id, state=state, reason=reason[:TEXT_MAX], lease_number=lease_number).rowcount:
         return False
     (task,) = _load(conn, GET, id=task.id)
@@ -211,7 +212,9 @@ def finish(conn: Connection, task: Task, state: TaskState, reason: str, by: str 
     batch.send()
     level = "warning" if state is TaskState.FAILED else "info"
     progress = replace(task, moves=tuple(moves)).progress
-    _record(conn, task, "task ended", level, by or "", state=str(state), reason=task.reason, progress=progress)
+    _record(
+        conn, task, "task ended", level, ended_by or task.by, state=str(state), reason=task.reason, progress=progress
+    )
     return True
 
 
@@ -277,6 +280,6 @@ def _save(batch: Batch, task: Task, moves: Sequence[Move]) -> None:
         SAVE_MOVE.into(batch, vars(move), task_id=task.id, why=move.why[:TEXT_MAX], details=to_json(move.details))
 
 
-def _record(conn: Connection, task: Task, message: str, level: str, by: str, **payload: Any) -> None:
+def _record(conn: Connection, task: Task, message: str, level: str, by: Actor, **payload: Any) -> None:
     subject = ("node", task.node) if task.node else ("cluster", "cluster")
     events.record(conn, *subject, message, {"task": task.id, "kind": str(task.kind), **payload}, level, by=by)

@@ -23,6 +23,7 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.task_state import maintenance_guests
+from fleet.model.access.actor import Actor
 from fleet.model.domains.domain_spec import DomainSpec
 from fleet.model.errors import Conflict, OperationLeaseLost
 from fleet.model.expected_values import Values, require_unchanged
@@ -66,7 +67,7 @@ def change_cdrom(
     image_name: str | None,
     *,
     expected: Values | None = None,
-    by: str = "",
+    by: Actor,
 ) -> AcceptedRequest:
     """Without an image, eject. The CD-ROM that a drive has already is inserted again: the guest may have ejected it."""
     for _ in range(TRIES_MAX):
@@ -90,6 +91,7 @@ def change_cdrom(
             node_id=instance.node_id,
             known=[earlier.uuid for earlier in situation.queue],
             params=params.stored(),
+            by=by,
         )
         payload = {"operation": operation.uuid, "drive": drive, "image": image_name}
         as_of_us = instance.updated_at_us if expected else None

@@ -14,6 +14,7 @@ from fleet.ledger.plan import Plan
 from fleet.ledger.records import operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
+from fleet.model.access.actor import FLEET
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.errors import Forbidden
 from fleet.model.input_errors import invalid
@@ -148,9 +149,9 @@ def follow(scope: NodeScope, node_id: int, uuid: Id, during: str, as_of_us: int,
     payload = {"node": instance.node, **sizes.current._asdict()}
     events = []
     if sizes.current.memory_mb > instance.memory_mb:
-        events.append(Event("instance", uuid, "guest took memory back", payload, "warning"))
+        events.append(Event("instance", uuid, "guest took memory back", payload, "warning", by=FLEET))
     elif instance.sizes.is_pending and not sizes.is_pending:
-        events.append(Event("instance", uuid, "pending resize ended", payload))
+        events.append(Event("instance", uuid, "pending resize ended", payload, by=FLEET))
     return record_sizes(scope, instance, sizes, *events)
 
 

@@ -14,6 +14,7 @@ from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.queue import migration
 from fleet.model import custom_resources
+from fleet.model.access.actor import Actor
 from fleet.model.capacity.admission import Admitted
 from fleet.model.capacity.resources import Amounts
 from fleet.model.errors import Conflict, InvalidRequest
@@ -73,7 +74,7 @@ def resize_instance(
     deadline_seconds: int | None = None,
     expected: Values | None = None,
     names_nodes: bool = True,
-    by: str = "",
+    by: Actor,
 ) -> Resizing | Refusal:
     """Change the amounts in `wanted`, the custom `resources` that are named, and the options that are not None.
 
@@ -155,7 +156,7 @@ class _Request:
     resources: Mapping[str, int]  # all its custom resources afterwards
     nodes: Mapping[int, NodeAbilities]
     deadline_seconds: int | None
-    by: str
+    by: Actor
     is_conditional: bool  # the instance was compared with the caller's expected values
     refit: Refit | None = None
 
@@ -313,7 +314,7 @@ class _Request:
         if isinstance(plan.charge, ReserveCharge):
             size_gb = instance.memory_mb // 1024 + sum(disk.size_gb for disk in instance.disks)
             move = replace(
-                migration_requests.new_migration(operation_id, instance, node_id),
+                migration_requests.new_migration(operation_id, instance, node_id, self.by),
                 known=(),
                 params=params.stored(),
                 deadline_seconds=self.deadline_seconds or MOVE_DEADLINE_SECONDS + MOVE_SECONDS_PER_GB * size_gb,
@@ -328,6 +329,7 @@ class _Request:
             known=(),
             params=params.stored(),
             deadline_seconds=None if self.refit else self.deadline_seconds or DEADLINE_SECONDS,
+            by=self.by,
         )
         pending = GuestSizes(instance.sizes.current, self.target).as_json()
         as_read = InstanceChange(uuid=instance.uuid, as_of_us=instance.updated_at_us, next_size=pending)

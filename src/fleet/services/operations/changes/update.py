@@ -14,6 +14,7 @@ from fleet.ledger.nodes import node_registry, surveys
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.snapshots import unsaved_guests
 from fleet.ledger.updates import UpdateResult
+from fleet.model.access.actor import Actor
 from fleet.model.errors import Conflict, ConstraintsBroken, Forbidden, NodeNotFound
 from fleet.model.guest_devices import GuestFirmware
 from fleet.model.instances.update import PLACEMENT_FIELDS, VIRTUAL_HARDWARE_FIELDS, InstanceUpdate
@@ -63,7 +64,7 @@ class Updated:
 
 
 def update_instance(
-    ctx: Context, uuid: str, namespace: str | None, wanted: InstanceUpdate, *, by: str = ""
+    ctx: Context, uuid: str, namespace: str | None, wanted: InstanceUpdate, *, by: Actor
 ) -> Updated | Refusal:
     """Raises ConstraintsBroken unless the update is forced. A refusal means that its nodes stayed locked."""
     db = ctx.database

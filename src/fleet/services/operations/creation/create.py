@@ -18,6 +18,7 @@ from fleet.ledger.records.instances import InstanceChange
 from fleet.ledger.records.operations import OperationChange
 from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.ledger.records.task_state import maintenance_guests
+from fleet.model.access.actor import Actor
 from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.errors import OperationLeaseLost, StrategyUnavailable
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
@@ -62,13 +63,14 @@ def create_instance(
     request: InstanceRequest,
     retry_key: RetryKey | None = None,
     *,
+    by: Actor,
     shakenfist_request: Mapping[str, Any] | None = None,
 ) -> Created | Refusal:
     """Place a new instance, or let it wait for capacity. A retry with the same key gets the first response."""
 
     def make(keyed: Keyed | None) -> Created | Refusal:
         completed, image = with_image(ctx, namespace, request)
-        new = prepare(ctx, namespace, completed, image, keyed, shakenfist_request=shakenfist_request)
+        new = prepare(ctx, namespace, completed, image, keyed, shakenfist_request=shakenfist_request, by=by)
         result = place_new(ctx, new)
         return wait_queue.join(ctx, new, result) if isinstance(result, Refusal) else result
 
@@ -233,7 +235,9 @@ def redirect(
             ),
         )
         charge = RedirectCharge.of(to.charge, from_node_id=leased.node_id, held=held[0])
-        events = placed_event.of(uuid, to, charge.size, placement_attempts=attempts, **why, operation=leased.uuid)
+        events = placed_event.of(
+            uuid, to, charge.size, placement_attempts=attempts, by=leased.requested_by, **why, operation=leased.uuid
+        )
         return Plan(charge=charge, guards=to.guards, changes=changes, decision=to.decision, events=events)
 
     applicant = Applicant(
@@ -248,7 +252,7 @@ def redirect(
     except StrategyUnavailable as missing:  # a package that this machine lacks must not fail the create
         placed = Refusal(missing.code, missing.detail)
     if isinstance(placed, Refusal):
-        placed_event.record_refused(ctx.database, instance.uuid, placed, **why)
+        placed_event.record_refused(ctx.database, instance.uuid, placed, by=leased.requested_by, **why)
         return None
     # Outdated: it was deleted or updated, or another worker has its operation now.
     if isinstance(placed, Outdated) or placed.node_id == leased.node_id:

@@ -6,11 +6,12 @@ decides again and walks the nodes.
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
+from dataclasses import dataclass, field
 from functools import cache, partial
-from typing import NamedTuple
 
 from fleet.ledger.records.instance_queries import instance_names
 from fleet.ledger.records.requests import idempotency
+from fleet.model.access.actor import Actor
 from fleet.model.capacity.admission import Admitted
 from fleet.model.errors import DatabaseUnavailable, FleetError
 from fleet.model.request import InstanceRequest, with_default_disk
@@ -36,23 +37,28 @@ from fleet.services.scheduling.shared_ranking import SharedRanking
 Result = Created | Refusal | Callable[[], Created | Refusal]  # the response, or a call that continues alone
 
 
-class WaitingCreate(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class WaitingCreate:
     namespace: str
     request: InstanceRequest
     retry_key: RetryKey | None = None
+    by: Actor = field(kw_only=True)
+
+    def alone(self, ctx: Context) -> Created | Refusal:
+        return create_instance(ctx, self.namespace, self.request, self.retry_key, by=self.by)
 
 
 def create_batch(ctx: Context, creates: Sequence[WaitingCreate]) -> list[Result]:
     """Return a result for each create, in order. Each respects the charges, tags and rules of the earlier ones."""
     if len(creates) == 1:
         return [_only_create(ctx, creates[0])]
-    results: list[Result] = [partial(create_instance, ctx, *create) for create in creates]
+    results: list[Result] = [partial(create.alone, ctx) for create in creates]
     began = ctx.elapsed()
     ctx.fault("api_before_decide")
     # Each step has a pass of its own. Its code then stays in the processor's caches, which saves a fifth of the time.
     try:
         creations = _creations(ctx, creates)
-        neighbours = BatchNeighbours(ctx, [(namespace, request.tags) for namespace, request, _ in creates])
+        neighbours = BatchNeighbours(ctx, [(create.namespace, create.request.tags) for create in creates])
         view = ctx.views.view(needs=[need for new in creations.values() for need in new.applicant.request.needs])
         candidates = {}
         for at, decided in _decide_in_turn(ctx, creations, view, neighbours).items():
@@ -108,11 +114,15 @@ def _creations(ctx: Context, creates: Sequence[WaitingCreate]) -> dict[int, Crea
     """Return the creates by position, except retries and those that cannot succeed."""
     creations = {}
     image_named = cache(partial(image_of, ctx))
-    used_keys = idempotency.taken(ctx.database, [(key.namespace, key.key) for _, _, key in creates if key])
+    keys = [create.retry_key for create in creates]
+    used_keys = idempotency.taken(ctx.database, [(key.namespace, key.key) for key in keys if key])
     # A name that is taken would roll the whole batch back.
-    names = [(namespace, request.name) for namespace, request, _ in creates if request.is_named]
+    names = [(create.namespace, create.request.name) for create in creates if create.request.is_named]
     used_names = instance_names.taken(ctx.database, names)
-    for at, (namespace, request, key) in enumerate(creates):
+    for at, create in enumerate(creates):
+        namespace = create.namespace
+        request = create.request
+        key = create.retry_key
         if key is not None:
             if (key.namespace, key.key) in used_keys:
                 continue
@@ -125,14 +135,15 @@ def _creations(ctx: Context, creates: Sequence[WaitingCreate]) -> dict[int, Crea
             image = image_named(request.image)
             keyed = key.keyed() if key else None
             completed = with_defaults(ctx, with_default_disk(request, image), image)
-            creations[at] = prepare(ctx, namespace, completed, image, keyed)
+            creations[at] = prepare(ctx, namespace, completed, image, keyed, by=create.by)
     return creations
 
 
 def _only_create(ctx: Context, create: WaitingCreate) -> Result:
     """The next batch waits for this thread, so a create with costly rules gets one of its own."""
-    namespace, request, _ = create
-    alone = partial(create_instance, ctx, *create)
+    namespace = create.namespace
+    request = create.request
+    alone = partial(create.alone, ctx)
     if not request.placement_rules and request.affinity_spec is None:
         return alone()
     try:

@@ -23,6 +23,7 @@ from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.instance_queries import instance_names
 from fleet.ledger.records.requests import group_turns
 from fleet.ledger.records.requests.idempotency import Keyed
+from fleet.model.access.actor import UNKNOWN, Actor
 from fleet.model.errors import DatabaseUnavailable, GroupInProgress, NetworksChanged, NoSuch, RangeFull
 from fleet.model.instances.guest_warnings import guest_warnings
 from fleet.model.instances.instance_group import GroupRequest
@@ -82,7 +83,7 @@ class GroupPreview(NamedTuple):
 
 
 def create_group(
-    ctx: Context, namespace: str, request: GroupRequest, retry_key: RetryKey | None = None
+    ctx: Context, namespace: str, request: GroupRequest, retry_key: RetryKey | None = None, *, by: Actor
 ) -> CreatedGroup | Refusal:
     """A retry with the same key gets the first response. Raises GroupInProgress."""
 
@@ -91,7 +92,7 @@ def create_group(
 
     def in_turn(_keyed: Keyed | None) -> CreatedGroup | Refusal:
         with _turn(ctx, namespace):  # the previous holder may have been the first try of this request
-            return once(ctx.database, retry_key, partial(_create, ctx, namespace, request), replay)
+            return once(ctx.database, retry_key, partial(_create, ctx, namespace, request, by), replay)
 
     return once(ctx.database, retry_key, in_turn, replay)
 
@@ -99,7 +100,7 @@ def create_group(
 def preview_group(ctx: Context, namespace: str, request: GroupRequest) -> GroupPreview | Refusal:
     began = ctx.elapsed()
     ctx.configuration.follow_networks()
-    creations = _creations(ctx, namespace, request)
+    creations = _creations(ctx, namespace, request, UNKNOWN)
     _require_free_names(ctx, namespace, request)
     placement = creations[0].applicant.request
     group = _with_ranges(ctx, _group(ctx, request, creations, scenario_now(ctx, placement), began))
@@ -132,7 +133,9 @@ def _turn(ctx: Context, namespace: str) -> Iterator[None]:
             group_turns.end(ctx.database, namespace, holder)
 
 
-def _create(ctx: Context, namespace: str, request: GroupRequest, keyed: Keyed | None) -> CreatedGroup | Refusal:
+def _create(
+    ctx: Context, namespace: str, request: GroupRequest, by: Actor, keyed: Keyed | None
+) -> CreatedGroup | Refusal:
     began = ctx.elapsed()
     ctx.fault("api_before_decide")
     for failed_rounds in range(ROUNDS_MAX):
@@ -141,7 +144,7 @@ def _create(ctx: Context, namespace: str, request: GroupRequest, keyed: Keyed | 
         if not is_first:
             ctx.configuration.follow_networks()
         # These checks name the cause if a name was taken or a snapshot deleted meanwhile.
-        creations = _creations(ctx, namespace, request)
+        creations = _creations(ctx, namespace, request, by)
         _require_free_names(ctx, namespace, request)
         placement = creations[0].applicant.request
         fresh_since = None if is_first else ctx.elapsed()
@@ -158,7 +161,7 @@ def _create(ctx: Context, namespace: str, request: GroupRequest, keyed: Keyed | 
             continue
         if plan.obstacle is not None:
             refusal = group_search.refusal_of(ctx, group, plan)
-            placed_event.log_refused(creations[0].uuid, namespace, refusal)
+            placed_event.log_refused(creations[0].uuid, namespace, refusal, by=by)
             return refusal
 
         candidates = list(candidates_of(ctx, view, [new.applicant for new in creations], plan.members))
@@ -183,10 +186,10 @@ def _create(ctx: Context, namespace: str, request: GroupRequest, keyed: Keyed | 
     return CONTENDED
 
 
-def _creations(ctx: Context, namespace: str, request: GroupRequest) -> list[Creation]:
+def _creations(ctx: Context, namespace: str, request: GroupRequest, by: Actor) -> list[Creation]:
     member, image = with_image(ctx, namespace, request.member())
-    checked = prepare(ctx, namespace, member, image).instance.request
-    return [with_ids(ctx, namespace, checked.model_copy(update={"name": name}), image) for name in request.names]
+    checked = prepare(ctx, namespace, member, image, by=by).instance.request
+    return [with_ids(ctx, namespace, checked.model_copy(update={"name": name}), image, by=by) for name in request.names]
 
 
 def _group(ctx: Context, request: GroupRequest, creations: Sequence[Creation], one: Scenario, began: float) -> Group:

@@ -16,6 +16,7 @@ from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.queue import forks
 from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.ledger.records.task_state import maintenance_guests
+from fleet.model.access.actor import Actor
 from fleet.model.capacity.admission import Admitted
 from fleet.model.capacity.ceilings import lowered_limits
 from fleet.model.data_disks import as_requested, as_stored
@@ -81,7 +82,7 @@ def fork(
     *,
     force: bool = False,
     retry_key: RetryKey | None = None,
-    by: str = "",
+    by: Actor,
 ) -> Created | Refusal:
     """Create an instance on the source's node, in its namespace. It gets the source's data disks.
 
@@ -123,7 +124,7 @@ def fork(
             reserved = reserved.model_copy(update={"cdroms": names})
         reserved = _with_limits(ctx, source, reserved)
         _require_open_default(ctx, source)
-        new = prepare(ctx, source.namespace, reserved, image, keyed, reason=Reason.FORK, instance=source.uuid)
+        new = prepare(ctx, source.namespace, reserved, image, keyed, reason=Reason.FORK, instance=source.uuid, by=by)
         try:
             instance_names.require_free(ctx.database, source.namespace, request.name)
         except NameTaken as error:  # the user may not have chosen this name
@@ -147,7 +148,7 @@ def fork(
                     payload["custom_resources"] = request.custom_resources
                 if source.data_disks:
                     payload["data_disks"] = as_stored(source.data_disks)
-                events += (Event("instance", new.uuid, FORCED, payload, "warning", by),)
+                events += (Event("instance", new.uuid, FORCED, payload, "warning", by=by),)
             guards = None if force else replace(on.guards, rules=None)
             # A change of its data disks raises the revision. So each is either in this charge, or waits for the fork.
             still_there = InstanceChange(uuid=source.uuid, states=POWERED, on_node=on.node_id, revision=source.revision)

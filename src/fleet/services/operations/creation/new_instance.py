@@ -14,6 +14,7 @@ from fleet.ledger.records.instances import NewInstance
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.ledger.records.snapshots.disk_snapshots import Reading
+from fleet.model.access.actor import FLEET, Actor
 from fleet.model.capacity.capacity import EXTERNAL_SETTLES_SECONDS
 from fleet.model.capacity.ceilings import under_ceilings
 from fleet.model.errors import NoSuch
@@ -97,6 +98,10 @@ class Creation:
         return self.instance.uuid
 
     @property
+    def by(self) -> Actor:
+        return self.instance.by
+
+    @property
     def placed_state(self) -> InstanceState:
         return InstanceState.CREATING if self.operation_id else InstanceState.RUNNING
 
@@ -126,22 +131,33 @@ class Creation:
             return None
         params = CreateParams(stopped=self.instance.request.stopped).stored() or None
         return NewOperation(
-            self.operation_id, OperationKind.CREATE, self.uuid, self.instance.namespace, on.node_id, params=params
+            self.operation_id,
+            OperationKind.CREATE,
+            self.uuid,
+            self.instance.namespace,
+            on.node_id,
+            params=params,
+            by=self.by,
         )
 
     def events(self, on: Candidate, **payload: Any) -> tuple[Event, ...]:
         request = self.instance.request
         work = {"external": True} if request.external else {"operation": self.operation_id}
-        events = placed_event.of(self.uuid, on, request, placement_attempts=1, **work, **payload)
+        events = placed_event.of(self.uuid, on, request, placement_attempts=1, by=self.by, **work, **payload)
         affinity = request.affinity_spec
         if affinity is not None and affinity.deprecated:
-            events = (Event("instance", self.uuid, DEPRECATED_EVENT, affinity.deprecation(), "warning"), *events)
+            events = (
+                Event("instance", self.uuid, DEPRECATED_EVENT, affinity.deprecation(), "warning", by=FLEET),
+                *events,
+            )
         if nothing_to_boot.lacks_image(self.applicant.request, on.attributes):
-            events += (Event("instance", self.uuid, nothing_to_boot.EVENT, {"node": on.node}, "warning"),)
+            events += (Event("instance", self.uuid, nothing_to_boot.EVENT, {"node": on.node}, "warning", by=FLEET),)
         backend = on.attributes.backend
         if not request.external and (backend in WITHOUT_DRIVER or on.attributes.awaits_worker()):
             message = NOT_MADE if backend in WITHOUT_DRIVER else AWAITS_WORKER
-            events += (Event("instance", self.uuid, message, {"node": on.node, "backend": backend}, "warning"),)
+            events += (
+                Event("instance", self.uuid, message, {"node": on.node, "backend": backend}, "warning", by=FLEET),
+            )
         return events
 
     def response(self, node: str, warnings: tuple[str, ...] = ()) -> Created:
@@ -162,6 +178,7 @@ def prepare(
     image: Image | None = None,
     keyed: Keyed | None = None,
     *,
+    by: Actor,
     shakenfist_request: Mapping[str, Any] | None = None,
     **further: Any,
 ) -> Creation:
@@ -172,7 +189,7 @@ def prepare(
     closed_pools.require_open_for(ctx.configuration(), namespace, request)
     request = drop_zero_amounts(ctx.database, request)
     addresses.require_free(ctx.database, request)
-    return with_ids(ctx, namespace, request, image, keyed, shakenfist_request=shakenfist_request, **further)
+    return with_ids(ctx, namespace, request, image, keyed, shakenfist_request=shakenfist_request, by=by, **further)
 
 
 def with_ids(
@@ -182,6 +199,7 @@ def with_ids(
     image: Image | None,
     keyed: Keyed | None = None,
     *,
+    by: Actor,
     shakenfist_request: Mapping[str, Any] | None = None,
     **further: Any,
 ) -> Creation:
@@ -194,6 +212,7 @@ def with_ids(
         uuid=uuid,
         namespace=namespace,
         request=request,
+        by=by,
         # Nodes never read the image of an external instance, so it may be removed.
         image_id=None if image is None or request.external else image.id,
         shakenfist_request=shakenfist_request,
@@ -222,7 +241,7 @@ def place_new(
     instance_names.require_free(ctx.database, new.instance.namespace, new.instance.request.name, besides=replaces)
     if "network_access" in placed.counts:  # the record may be newer than the first check
         joining.checked(ctx, new.instance.namespace, new.instance.request)
-    placed_event.log_refused(new.uuid, new.instance.namespace, placed)
+    placed_event.log_refused(new.uuid, new.instance.namespace, placed, by=new.by)
     if placed.code == "out_of_capacity" and placed.frame is not None and not new.instance.request.make_room:
         request_node(ctx, new.applicant.request, placed.frame)
     return replace(placed, extra={**placed.extra, "instance_uuid": new.uuid})

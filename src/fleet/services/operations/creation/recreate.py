@@ -11,6 +11,7 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instance_queries import identities, instance_names
 from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.ledger.records.snapshots import saved_guests
+from fleet.model.access.actor import Actor
 from fleet.model.capacity.ceilings import lowered_limits
 from fleet.model.errors import AddressTaken, Conflict, NameTaken
 from fleet.model.instances.identity import Identity
@@ -51,14 +52,16 @@ def recreate(
     name: str | None = None,
     is_admin: bool,
     retry_key: RetryKey | None = None,
-    by: str = "",
+    by: Actor,
 ) -> Recreated | Refusal:
     """`name` replaces the instance's own, which another instance may have by now."""
 
     def make(keyed: Keyed | None) -> Recreated | Refusal:
         for _ in range(TRIES_MAX):
             try:
-                return _place(ctx, snapshot, prepared(ctx, snapshot, name=name, is_admin=is_admin, keyed=keyed), by)
+                return _place(
+                    ctx, snapshot, prepared(ctx, snapshot, name=name, is_admin=is_admin, keyed=keyed, by=by), by
+                )
             except AddressTaken:  # just now, so the next round does without it; the error names a foreign instance
                 continue
         raise Conflict("other instances keep taking the addresses of this guest; try again")
@@ -67,7 +70,7 @@ def recreate(
 
 
 def prepared(
-    ctx: Context, snapshot: DiskSnapshot, *, name: str | None, is_admin: bool, keyed: Keyed | None = None
+    ctx: Context, snapshot: DiskSnapshot, *, name: str | None, is_admin: bool, keyed: Keyed | None = None, by: Actor
 ) -> Recreation:
     """Return the new instance before its placement, or raise what no node can change. Nothing is reserved."""
     db = ctx.database
@@ -100,7 +103,7 @@ def prepared(
     # The cluster's defaults do not apply: a value that the saved request leaves out was the guest's own.
     values = {**lowered, "name": name or request.name, "cdroms": cdroms}
     completed, image = catalogue.completed_request(db, namespace, request.model_copy(update=values))
-    new = prepare(ctx, namespace, completed, image, keyed)
+    new = prepare(ctx, namespace, completed, image, keyed, by=by)
     try:
         instance_names.require_free(db, namespace, completed.name)
     except NameTaken as error:
@@ -166,7 +169,7 @@ def _has_lost_pin(ctx: Context, request: PlacementRequest) -> bool:
     return node is None or node.state is NodeState.MISSING
 
 
-def _place(ctx: Context, snapshot: DiskSnapshot, recreation: Recreation, by: str) -> Recreated | Refusal:
+def _place(ctx: Context, snapshot: DiskSnapshot, recreation: Recreation, by: Actor) -> Recreated | Refusal:
     new = recreation.new
     name = new.instance.request.name
     payload = {

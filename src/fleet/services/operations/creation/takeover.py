@@ -64,7 +64,7 @@ def take_over(
     def make(keyed: Keyed | None) -> Created | Refusal:
         adopted, successor = checked(ctx, takeover, request)
         completed, image = with_image(ctx, adopted.namespace, successor)
-        new = prepare(ctx, adopted.namespace, completed, image, keyed)
+        new = prepare(ctx, adopted.namespace, completed, image, keyed, by=takeover.by)
         assert adopted.node_id is not None
         # This turns its autostart off again, with which libvirt would run the guest after a boot of its host.
         marks = {"uuid": adopted.uuid, "name": adopted.name, "namespace": adopted.namespace}

@@ -21,6 +21,7 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, NewInstance
 from fleet.ledger.records.requests import waiting
 from fleet.ledger.records.task_state import tasks
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import Stage
 from fleet.model.capacity.ceilings import lowered_limits
 from fleet.model.capacity.payer import Bill, Payer
@@ -126,7 +127,7 @@ def _read_pending(ctx: Context, uuid: str, *, holds_room: bool = False) -> _Pend
         instance.namespace, request, image, in_drives, instance=uuid if holds_room else None, **needs
     )
     creation = Creation(
-        instance=NewInstance(uuid=uuid, namespace=instance.namespace, request=request),
+        instance=NewInstance(uuid=uuid, namespace=instance.namespace, request=request, by=instance.created_by),
         applicant=Applicant(request=placement, instance_uuid=uuid, decision_id=ctx.new_uuid(), keeps_refusal=False),
         operation_id=operation_id,
     )
@@ -221,7 +222,7 @@ class WaitQueue:
                 to_state=InstanceState.ERROR,
                 error=f"the wait for capacity expired: {entry.reason}",
             )
-            event = Event("instance", entry.uuid, EXPIRED, {"reason": entry.reason}, "warning")
+            event = Event("instance", entry.uuid, EXPIRED, {"reason": entry.reason}, "warning", by=FLEET)
             apply(self._ctx.database, [Plan(changes=(failed,), events=(event,))])
 
     def _begin_pass(self) -> None:

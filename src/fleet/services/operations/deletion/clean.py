@@ -17,6 +17,7 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.operations import NewOperation, NewParams
 from fleet.ledger.records.queue import migration
 from fleet.ledger.records.queue.migration import Reservation
+from fleet.model.access.actor import FLEET
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operations.operation import KEEP_DISKS, LeasedOperation, MigrationStep, StoredOperation, WorkResult
@@ -62,6 +63,7 @@ def _after_move(
         node_id=node_id,
         step=step,
         params=CleanParams(pools=own_pools, set_aside=set_aside).stored() or None,
+        by=FLEET,
     )
 
 
@@ -74,6 +76,7 @@ def after_fork(uuid: str, fork: LeasedOperation) -> NewOperation:
         namespace=fork.namespace,
         node_id=fork.node_id,
         params=CleanParams(fork=fork.uuid, pools=[DEFAULT_POOL, *fork.pools]).stored(),
+        by=fork.requested_by,
     )
 
 
@@ -145,7 +148,7 @@ def kept_events(operation: HeldOperation, message: str, **paths: object) -> tupl
     """Only the node's event has the paths, because tenants read that of the instance."""
     payload = {"instance": operation.instance_uuid, **paths}
     on_instance = operation.event(message, "warning")
-    on_node = Event("node", operation.leased.node or "", message, payload, "warning")
+    on_node = Event("node", operation.leased.node or "", message, payload, "warning", by=operation.by)
     return on_instance, on_node
 
 

@@ -15,6 +15,7 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import CancelRequest, Ending, NewOperation
 from fleet.ledger.records.queue import copies, migration, queue_order
+from fleet.model.access.actor import Actor
 from fleet.model.disks import DEFAULT_POOL, pools_with_files
 from fleet.model.errors import Conflict, OperationLeaseLost
 from fleet.model.lifecycle import HAS_GUEST, POWERED, InstanceState, OperationKind, OperationState, Origin
@@ -54,7 +55,7 @@ DELETABLE: Final = HAS_GUEST | {InstanceState.ERROR, InstanceState.LOST}
 
 
 def delete_instance(
-    ctx: Context, uuid: str, namespace: str | None, *, delete_disks: bool = False, by: str = ""
+    ctx: Context, uuid: str, namespace: str | None, *, delete_disks: bool = False, by: Actor
 ) -> AcceptedRequest:
     """Start a delete. An adopted guest keeps its disks unless `delete_disks` is set."""
     db = ctx.database
@@ -76,7 +77,7 @@ def delete_instance(
                     return AcceptedRequest(uuid, InstanceState.DELETING, earlier.uuid)
             problem = f"instance {uuid} is {instance.state}; it cannot be deleted now"
             raise Conflict(problem, state=str(instance.state))
-        operation = _new_delete(ctx, instance, instance.node_id, step)
+        operation = _new_delete(ctx, instance, instance.node_id, step, by)
         if queue_order.is_empty(db, uuid):
             operation = replace(operation, is_first=True)
         elif copies.hold_up_delete(db, uuid):
@@ -100,7 +101,9 @@ def delete_instance(
     raise Conflict(CONTENDED)
 
 
-def _queue_behind_copies(ctx: Context, instance: InstanceView, delete: NewOperation, by: str) -> AcceptedRequest | None:
+def _queue_behind_copies(
+    ctx: Context, instance: InstanceView, delete: NewOperation, by: Actor
+) -> AcceptedRequest | None:
     """None: the instance has changed since it was read."""
     uuid = instance.uuid
     queue = operations.unfinished(ctx.database, uuid)
@@ -129,7 +132,7 @@ def _needs_worker(db: Database, instance: InstanceView) -> bool:
     return instance.state is not InstanceState.ERROR or node_registry.get(db, instance.node or "") is not None
 
 
-def _delete_at_once(ctx: Context, instance: InstanceView, step: str, by: str) -> Plan:
+def _delete_at_once(ctx: Context, instance: InstanceView, step: str, by: Actor) -> Plan:
     uuid = instance.uuid
     if instance.node_id is None:
         why = {"unplaced": True}
@@ -151,14 +154,14 @@ def _delete_at_once(ctx: Context, instance: InstanceView, step: str, by: str) ->
     if charged_node is not None:
         if migration.reservation(ctx.database, uuid):
             raise Conflict("the instance is being evacuated; wait until that has ended", state=str(instance.state))
-        on_return = _new_delete(ctx, instance, charged_node, step)
+        on_return = _new_delete(ctx, instance, charged_node, step, by)
     elif instance.state is InstanceState.LOST or (instance.node_id is not None and not instance.external):
         deleted = replace(deleted, lost_from=DELETED_WITHOUT_NODE)
     release = None if instance.node_id is None else ReleaseCharges(uuid, why)
     return Plan(charge=release, changes=(deleting, deleted), operation=on_return, events=(event,))
 
 
-def _new_delete(ctx: Context, instance: InstanceView, node_id: int, step: str) -> NewOperation:
+def _new_delete(ctx: Context, instance: InstanceView, node_id: int, step: str, by: Actor) -> NewOperation:
     return NewOperation(
         uuid=ctx.new_uuid(),
         kind=OperationKind.DELETE,
@@ -166,6 +169,7 @@ def _new_delete(ctx: Context, instance: InstanceView, node_id: int, step: str) -
         namespace=instance.namespace,
         node_id=node_id,
         step=step,
+        by=by,
     )
 
 
@@ -187,7 +191,7 @@ def begin(operation: HeldOperation) -> DeleteJob | WorkResult:
         # The other operations end first, because they could still create a domain.
         for other in _others(operation):
             if not outlasts_delete(other.kind, other.step):
-                _end_for_delete(operation.ctx, other)
+                _end_for_delete(operation.ctx, other, operation.by)
         if _others(operation):
             return _wait_for_others(operation)
         charged_node = operations.charged_node(operation.db, operation.instance_uuid)
@@ -242,14 +246,14 @@ def _wait_for_others(operation: HeldOperation) -> WorkResult:
     return operation.wait_while(lambda: bool(_others(operation)))
 
 
-def _end_for_delete(ctx: Context, other: OperationView) -> None:
+def _end_for_delete(ctx: Context, other: OperationView, by: Actor) -> None:
     """End an operation unless a worker holds it. That worker learns of the delete from `interruption`."""
     if other.kind is not OperationKind.MIGRATE:
         # A running stop may wait long for its guest, and is harmless.
         ending = Ending(other.uuid, BEING_DELETED, overtakes=other.kind is OperationKind.STOP)
         submit(ctx, Plan(changes=(ending,)))
         return
-    plan = ending_plan(ctx.database, other, OperationState.CANCELLED, BEING_DELETED)
+    plan = ending_plan(ctx.database, other, OperationState.CANCELLED, BEING_DELETED, by=by)
     if plan is None or not submit(ctx, plan):  # only its workers know where the guest is
         submit(ctx, Plan(changes=(CancelRequest(other.uuid),)))
 

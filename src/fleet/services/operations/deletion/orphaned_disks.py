@@ -11,6 +11,7 @@ from fleet.ledger.records import instances
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.operations import NewOperation, NewParams
 from fleet.ledger.records.queue import migration
+from fleet.model.access.actor import FLEET
 from fleet.model.disks import pools_with_files
 from fleet.model.lifecycle import InstanceState, OperationKind, Origin
 from fleet.model.nodes.node import NodeAbilities, NodeState
@@ -46,6 +47,7 @@ def remove_after(ctx: NodeAccess, applied: Plan) -> None:
                 namespace=instance.namespace,
                 node_id=node.node_id,
                 params=CleanParams(pools=sorted(pool for pool, _ in mounts)).stored(),
+                by=FLEET,
             )
             submit(ctx, Plan(operation=clean_up))
             cleaned |= mounts

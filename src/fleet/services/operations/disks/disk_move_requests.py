@@ -12,6 +12,7 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.queue import migration
+from fleet.model.access.actor import Actor
 from fleet.model.disks import DEFAULT_POOL, Disk
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.expected_values import Values, require_unchanged
@@ -60,7 +61,7 @@ def move_disk(
     *,
     expected: Values | None = None,
     names_nodes: bool = False,
-    by: str = "",
+    by: Actor,
 ) -> ChangingDisk | Refusal:
     """`names_nodes`: a refusal may name the nodes that have room."""
     for _ in range(TRIES_MAX):
@@ -79,6 +80,7 @@ def move_disk(
             known=[earlier.uuid for earlier in checked.queue],
             params=DiskMoveParams.for_move(checked.move).stored(),
             deadline_seconds=deadline_behind(checked.queue, seconds),
+            by=by,
         )
         payload = {"operation": operation.uuid, **checked.move.as_payload()}
         plan = replace(
@@ -123,7 +125,7 @@ def check_move(
     )
 
 
-def assume_current(ctx: Context, uuid: str, name: str, pool: str, *, by: str = "") -> ChangingDisk:
+def assume_current(ctx: Context, uuid: str, name: str, pool: str, *, by: Actor) -> ChangingDisk:
     """Take the admin's word for which copy is current, after a node has died during the switch."""
     for _ in range(TRIES_MAX):
         instance = own_instance(ctx.database, uuid, None)
@@ -141,7 +143,9 @@ def assume_current(ctx: Context, uuid: str, name: str, pool: str, *, by: str = "
             if is_shared or not move.fenced_in_switch or migration.reservation(ctx.database, uuid):
                 raise Conflict(f"the current copy of disk {name} is in pool {disk.pool}")
         plan = disk_moves.recording(ctx.database, instance, move.found_in(pool), charges_spare=False)
-        event = Event("instance", uuid, "copy of a disk assumed current", {"disk": name, "pool": pool}, "warning", by)
+        event = Event(
+            "instance", uuid, "copy of a disk assumed current", {"disk": name, "pool": pool}, "warning", by=by
+        )
         submit(ctx, replace(plan, events=(event,)))
     raise Conflict(CONTENDED)
 

@@ -13,6 +13,7 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.requests.idempotency import Keyed
+from fleet.model.access.actor import Actor
 from fleet.model.data_disks import DATA_DISKS_MAX
 from fleet.model.disks import DEFAULT_POOL, ROOT, Disk
 from fleet.model.errors import Conflict, NotFound
@@ -125,7 +126,7 @@ def change_disk(
     *,
     retry_key: RetryKey | None = None,
     names_nodes: bool = False,
-    by: str = "",
+    by: Actor,
 ) -> ChangingDisk | Refusal:
     """`names_nodes`: a refusal may name the nodes that have room."""
 
@@ -257,7 +258,7 @@ def _has_real_process(db: Database, instance: InstanceView) -> bool:
     return node is not None and node.worker is not None  # a simulated node reports no abilities
 
 
-def _write_option(ctx: Context, checked: CheckedRequest, by: str) -> ChangingDisk | None:
+def _write_option(ctx: Context, checked: CheckedRequest, by: Actor) -> ChangingDisk | None:
     """None: the instance has changed since it was read."""
     instance = checked.instance
     disk = checked.change.disk
@@ -272,7 +273,7 @@ def _write_option(ctx: Context, checked: CheckedRequest, by: str) -> ChangingDis
 
 
 def _queue_operation(
-    ctx: Context, checked: CheckedRequest, keyed: Keyed | None, *, names_nodes: bool, by: str
+    ctx: Context, checked: CheckedRequest, keyed: Keyed | None, *, names_nodes: bool, by: Actor
 ) -> ChangingDisk | Refusal | None:
     """None: the instance or its queue has changed since it was read."""
     instance = checked.instance
@@ -288,6 +289,7 @@ def _queue_operation(
         known=[earlier.uuid for earlier in checked.queue],
         params=checked.change.stored(awaited),
         deadline_seconds=deadline_behind(checked.queue, DEADLINE_SECONDS),
+        by=by,
     )
     answer = checked.answer(operation.uuid)
     payload = {"operation": operation.uuid, **checked.change.as_payload()}

@@ -38,6 +38,7 @@ from fleet.ledger.records import operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
+from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import Admitted
 from fleet.model.disks import Disk
 from fleet.model.domains.guest_info import GuestInfo
@@ -84,10 +85,11 @@ def request_recovery(scope: NodeScope, node_id: int, uuid: Id, as_of_us: int) ->
         known=(),
         params=DiskMoveParams.for_move(instance.disk_move, recovery=True).stored(),
         deadline_seconds=DEADLINE_SECONDS,
+        by=FLEET,
     )
     payload = {"operation": operation.uuid, "cause": f"a move of {instance.disk_move.disk} ended without a report"}
     as_read = InstanceChange(uuid=uuid, states=POWERED, as_of_us=as_of_us)
-    event = Event("instance", uuid, "disk repair requested", payload, "warning")
+    event = Event("instance", uuid, "disk repair requested", payload, "warning", by=FLEET)
     submit(scope.ctx, Plan(changes=(as_read,), operation=operation, events=(event,)))
     return True
 

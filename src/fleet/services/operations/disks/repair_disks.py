@@ -19,6 +19,7 @@ from fleet.ledger.records import operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
+from fleet.model.access.actor import FLEET
 from fleet.model.disks import Disk
 from fleet.model.lifecycle import POWERED, OperationKind, OperationState
 from fleet.model.operations.operation import WorkResult
@@ -55,12 +56,13 @@ def request(scope: NodeScope, node_id: int, uuid: Id, as_of_us: int) -> None:
         known=(),
         params=RepairParams(unconfirmed=instance.unconfirmed_disks).stored(),
         deadline_seconds=DEADLINE_SECONDS,
+        by=FLEET,
     )
     payload = {"operation": operation.uuid, "cause": "the guest has released a disk that it keeps"}
     if instance.unconfirmed_disks:
         payload["cause"] = f"a change of {', '.join(instance.unconfirmed_disks)} ended without a report"
     as_read = InstanceChange(uuid=uuid, states=POWERED, as_of_us=as_of_us)
-    event = Event("instance", uuid, "disk repair requested", payload, "warning")
+    event = Event("instance", uuid, "disk repair requested", payload, "warning", by=FLEET)
     submit(scope.ctx, Plan(changes=(as_read,), operation=operation, events=(event,)))
 
 

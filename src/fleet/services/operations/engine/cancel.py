@@ -13,6 +13,7 @@ from fleet.ledger.plan import Outdated, Plan
 from fleet.ledger.records import operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.operations import CancelRequest, Ending
+from fleet.model.access.actor import Actor
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import OperationKind, OperationState
 from fleet.model.operations.operation import OperationView
@@ -28,7 +29,7 @@ OVERDUE_BATCH: Final = 100
 NOT_TAKEN: Final = "its node did not begin it by its deadline"
 
 
-def cancel(ctx: Context, operation: OperationView, *, by: str = "", node_id: int | None = None) -> OperationView:
+def cancel(ctx: Context, operation: OperationView, *, by: Actor, node_id: int | None = None) -> OperationView:
     """End an operation, or ask its worker to. Return it as it is then. `node_id` restricts the caller to that node."""
     rule = KINDS[operation.kind].cancel
     if operation.is_delete_behind_copy:
@@ -85,12 +86,12 @@ def _too_late(operation: OperationView) -> str:
 def end_overdue(db: Database) -> None:
     """Fail the operations that no worker took before their deadline."""
     for operation in operations.never_begun(db, OVERDUE_BATCH):
-        plan = ending_plan(db, operation, OperationState.FAILED, NOT_TAKEN)
+        plan = ending_plan(db, operation, OperationState.FAILED, NOT_TAKEN, by=operation.requested_by)
         if plan is not None:
             apply(db, [plan])
 
 
-def ending_plan(db: Database, operation: OperationView, state: OperationState, why: str, by: str = "") -> Plan | None:
+def ending_plan(db: Database, operation: OperationView, state: OperationState, why: str, by: Actor) -> Plan | None:
     """Return the plan that undoes and ends an operation. It is outdated if a worker holds it.
 
     None: only its worker can undo it.
@@ -111,12 +112,12 @@ def ending_plan(db: Database, operation: OperationView, state: OperationState, w
     old = {"state": str(operation.state), "attempts": operation.attempts}
     event = event_of(operation, f"operation {state}", by, error=why)
     if state is OperationState.CANCELLED:
-        event = event._replace(payload={**event.payload, "old": old, "new": {"state": str(state)}, "reason": why})
+        event = replace(event, payload={**event.payload, "old": old, "new": {"state": str(state)}, "reason": why})
     else:
-        event = event._replace(level="error")
+        event = replace(event, level="error")
     return replace(plan, changes=(*plan.changes, *voiding(operation), ending), events=(*plan.events, event))
 
 
-def event_of(operation: OperationView, message: str, by: str, **details: Any) -> Event:
+def event_of(operation: OperationView, message: str, by: Actor, **details: Any) -> Event:
     payload = {"operation": operation.uuid, "kind": str(operation.kind), "node": operation.node, **details}
     return Event("instance", operation.instance_uuid, message, payload, by=by)

@@ -101,6 +101,7 @@ class HeldOperation:
         self.ctx = scope.ctx
         self.db = scope.db
         self.instance_uuid = leased.instance_uuid
+        self.by = leased.requested_by
         self.has_ended = False
 
     def require_charge(self) -> None:
@@ -110,7 +111,7 @@ class HeldOperation:
 
     def event(self, message: str, level: str = "info", **payload: Any) -> Event:
         ids = {"node": self.leased.node, "operation": self.leased.uuid}
-        return Event("instance", self.instance_uuid, message, ids | payload, level)
+        return Event("instance", self.instance_uuid, message, ids | payload, level, by=self.by)
 
     def change(self, **fields: Any) -> InstanceChange:
         """Return a change that is skipped unless the instance is on the operation's node."""

@@ -5,6 +5,7 @@ from fleet.ledger.records import instances, operations
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import Retrying
 from fleet.ledger.records.queue import queue_order
+from fleet.model.access.actor import Actor
 from fleet.model.errors import Conflict, NoSuch
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operations.operation import OperationView
@@ -18,7 +19,7 @@ from fleet.services.operations.kinds import KINDS
 from fleet.services.operations.obstacles import Obstacle, Situation
 
 
-def retry(ctx: Context, operation: OperationView, *, by: str = "", node_id: int | None = None) -> OperationView:
+def retry(ctx: Context, operation: OperationView, *, by: Actor, node_id: int | None = None) -> OperationView:
     """Restart an operation at its first attempt. `node_id` restricts the caller to the instances of that node."""
     if operation.state is not OperationState.FAILED:
         raise Conflict(f"only a failed operation can be tried again; this one is {operation.state}")

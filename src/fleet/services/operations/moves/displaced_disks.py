@@ -19,6 +19,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records import operations
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.queue.migration import Reservation
+from fleet.model.access.actor import FLEET
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operations.operation import KEEP_DISKS, RECEIVING_STEP, OperationView, StoredOperation
 from fleet.model.operations.operation_params import CleanParams, Displacement
@@ -53,6 +54,7 @@ def new_clean_up(move: Reservation, displacement: Displacement) -> NewOperation:
         node_id=move.source,
         step=KEEP_DISKS,
         params=CleanParams(put_back=displacement).stored(),
+        by=FLEET,
     )
 
 

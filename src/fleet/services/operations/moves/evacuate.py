@@ -249,7 +249,7 @@ def done(operation: HeldOperation, guest: GuestInfo | None, kept_paths: Details 
     )
     result = operation.settle(plan)
     if instance.rescue is not None:  # a shared pool still has its disk
-        end_rescue.request(operation.ctx, instance.uuid, "the instance was evacuated")
+        end_rescue.request(operation.ctx, instance.uuid, "the instance was evacuated", by=operation.by)
     return result
 
 

@@ -2,6 +2,7 @@
 
 from fleet.ledger.records import operations
 from fleet.ledger.records.queue import migration
+from fleet.model.access.actor import Actor
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operations.operation import OperationView
@@ -11,7 +12,7 @@ from fleet.services.operations.engine.cancel import event_of
 from fleet.services.operations.engine.held_operation import HeldOperation, operation_call
 
 
-def finish(ctx: Context, operation: OperationView, max_pause_seconds: int, *, by: str = "") -> OperationView:
+def finish(ctx: Context, operation: OperationView, max_pause_seconds: int, *, by: Actor) -> OperationView:
     """A repeat replaces the pause. A migration that does not copy yet obeys when it does."""
     db = ctx.database
     if operation.kind is not OperationKind.MIGRATE:

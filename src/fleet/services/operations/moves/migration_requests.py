@@ -12,6 +12,7 @@ from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.queue import migration
 from fleet.ledger.records.task_state.tasks import TaskChange
+from fleet.model.access.actor import Actor
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.operations.operation import (
@@ -62,7 +63,7 @@ def migrate_instance(
     *,
     replaces_devices: bool = False,
     bandwidth_mb: int | None = None,
-    by: str = "",
+    by: Actor,
 ) -> Migrating | Refusal:
     """Begin a move to the named node, to its pin, or to the best node. A repeat returns the move in progress.
 
@@ -86,7 +87,7 @@ def begin_migration(
     among: Sequence[str] | None = None,
     replaces_devices: bool = False,
     bandwidth_mb: int | None = None,
-    by: str = "",
+    by: Actor,
     task_move: TaskMove | None = None,
 ) -> Migrating | Refusal:
     """Reserve a destination and queue the migration, in one transaction."""
@@ -98,12 +99,12 @@ def begin_migration(
             plan = reschedule.move_plan(current, Reason.MIGRATE, on)
         else:
             plan = reschedule.named_move_plan(ctx, current, Reason.MIGRATE, on)
-        operation = new_migration(operation_id, instance, on.node_id)
+        operation = new_migration(operation_id, instance, on.node_id, by)
         if bandwidth_mb is not None:
             operation = replace(operation, params=MigrationParams(bandwidth_mb=bandwidth_mb).stored())
         if task_move:
             operation = for_task(operation, task_move.task, task_move.parallel)
-        plan = with_migration(plan, operation, queue, by=by)
+        plan = with_migration(plan, operation, queue)
         if task_move is None:
             return plan
         started = task_move.move.started(task_move.task, on.node, operation_id)
@@ -143,16 +144,20 @@ def for_task(operation: NewOperation, task: Task, parallel: int) -> NewOperation
     return replace(operation, params=params.stored())
 
 
-def with_migration(plan: Plan, operation: NewOperation, queue: Sequence[OperationView], *, by: str) -> Plan:
+def with_migration(plan: Plan, operation: NewOperation, queue: Sequence[OperationView]) -> Plan:
     """Add the operation that holds the plan's reservation, behind the `queue` that the caller has checked."""
     operation = replace(operation, known=[earlier.uuid for earlier in queue])
     requested = Event(
-        "instance", operation.instance_uuid, "instance migrate requested", {"operation": operation.uuid}, by=by
+        "instance",
+        operation.instance_uuid,
+        "instance migrate requested",
+        {"operation": operation.uuid},
+        by=operation.by,
     )
     return replace(plan, operation=operation, events=(requested, *plan.events))
 
 
-def new_migration(uuid: str, instance: InstanceView, destination: int) -> NewOperation:
+def new_migration(uuid: str, instance: InstanceView, destination: int, by: Actor) -> NewOperation:
     return NewOperation(
         uuid=uuid,
         kind=OperationKind.MIGRATE,
@@ -161,4 +166,5 @@ def new_migration(uuid: str, instance: InstanceView, destination: int) -> NewOpe
         node_id=destination,
         step=MigrationStep.PREPARE,
         attempts_max=ATTEMPTS_MAX,
+        by=by,
     )

@@ -10,6 +10,7 @@ from pydantic import BaseModel
 from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import events
 from fleet.ledger.records.instances import InstanceView
+from fleet.model.access.actor import Actor
 from fleet.model.console.display import PROBLEMS, NoScreen
 from fleet.model.console.screen_limits import OPEN_SCREEN_SECONDS
 from fleet.model.errors import Conflict, DatabaseUnavailable, QueueUnavailable, RateLimited
@@ -43,7 +44,7 @@ class Attachment:
     kind: SessionKind
     session: str
     instance: InstanceView
-    by: str
+    by: Actor
     channel: ConsoleChannel
     began: float  # monotonic
 

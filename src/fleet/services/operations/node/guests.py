@@ -16,6 +16,7 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import CancelRequest
 from fleet.ledger.records.queue import migration
+from fleet.model.access.actor import FLEET
 from fleet.model.config.machine_config import MACHINE_KEYS
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.domains.domain import DomainRecord, PauseReason, StopCause
@@ -151,21 +152,23 @@ def report_state(
     start = None
     if running and instance.state is InstanceState.STOPPED:
         change = replace(change, to_state=InstanceState.RUNNING)
-        event = Event("instance", uuid, STARTED_ON_NODE, where)
+        event = Event("instance", uuid, STARTED_ON_NODE, where, by=FLEET)
     elif not running and instance.sleeping != (cause == StopCause.SAVED):
         change = replace(change, to_state=InstanceState.STOPPED, sleeping=not instance.sleeping)
-        event = Event("instance", uuid, STOPPED_BY[StopCause.FORCED] if instance.sleeping else sleep.ASLEEP, where)
+        event = Event(
+            "instance", uuid, STOPPED_BY[StopCause.FORCED] if instance.sleeping else sleep.ASLEEP, where, by=FLEET
+        )
     elif running or instance.state is InstanceState.STOPPED or cause is None:
         return
     elif cause in _START_CAUSES:
         start = restart.start_after_failure(scope.ctx, instance)
         payload = {"operation": start.uuid, "force": False, "cause": _START_CAUSES[cause]}
-        event = Event("instance", uuid, START_REQUESTED, payload)
+        event = Event("instance", uuid, START_REQUESTED, payload, by=FLEET)
     else:
         message = OOM_KILLED if oom_kill and cause == StopCause.CRASHED else STOPPED_BY[cause]
         error = message if cause in FAILURES else None
         change = replace(change, to_state=InstanceState.STOPPED, error=error)
-        event = Event("instance", uuid, message, where, "error" if error else "info")
+        event = Event("instance", uuid, message, where, "error" if error else "info", by=FLEET)
         if cause == StopCause.GUEST:
             start = shutdown.start_after_late_reboot(scope.ctx, instance)
     queue = operations.unfinished(scope.db, uuid)
@@ -178,7 +181,7 @@ def report_state(
         cancels = [CancelRequest(earlier.uuid) for earlier in queue if earlier.kind is OperationKind.MOVE_DISK]
         plan = replace(plan, changes=(*plan.changes, *cancels))
     if submit(scope.ctx, plan) and plan.operation is not None:  # the start would wait for the whole copy
-        snapshot_schedule.cancel_among(scope.ctx, queue)
+        snapshot_schedule.cancel_among(scope.ctx, queue, by=FLEET)
 
 
 def _may_change_state(queue: Sequence[OperationView]) -> bool:
@@ -201,9 +204,9 @@ def report_pause(scope: NodeScope, node_id: int, uuid: Id, as_of_us: int, reason
         panicked=instance.panicked,
     )
     if reason is None:
-        event = Event("instance", uuid, "guest was resumed on its node", {"node": instance.node})
+        event = Event("instance", uuid, "guest was resumed on its node", {"node": instance.node}, by=FLEET)
     else:
-        event = Event("instance", uuid, PAUSED, {"node": instance.node, "reason": str(reason)}, "warning")
+        event = Event("instance", uuid, PAUSED, {"node": instance.node, "reason": str(reason)}, "warning", by=FLEET)
     apply(scope.db, [Plan(changes=(change,), events=(event,))])
 
 
@@ -220,7 +223,7 @@ def report_rescue(scope: NodeScope, node_id: int, uuid: Id, as_of_us: int, rescu
     assert isinstance(begun, InstanceChange)
     # A new revision would hide the domain's newer record.
     running = replace(begun, states=POWERED, to_state=InstanceState.RUNNING, revises=None)
-    event = Event("instance", uuid, "rescue system started", {"node": instance.node})
+    event = Event("instance", uuid, "rescue system started", {"node": instance.node}, by=FLEET)
     apply(scope.db, [replace(plan, changes=(running,), events=(event,))])
 
 
@@ -262,7 +265,7 @@ def report_panic(scope: NodeScope, node_id: int, uuid: Id, as_of_us: int, *, has
     )
     if has_rebooted or _has_recent_panic(scope, uuid):
         return submit(scope.ctx, Plan(changes=(change,)))
-    event = Event("instance", uuid, STOPPED_BY[StopCause.PANICKED], {"node": instance.node}, "error")
+    event = Event("instance", uuid, STOPPED_BY[StopCause.PANICKED], {"node": instance.node}, "error", by=FLEET)
     return submit(scope.ctx, Plan(changes=(change,), events=(event,)))
 
 

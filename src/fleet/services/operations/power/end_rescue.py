@@ -23,6 +23,7 @@ from fleet.ledger.records import instances, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import CancelRequest, NewOperation
+from fleet.model.access.actor import FLEET, Actor
 from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.lifecycle import POWERED, InstanceState, OperationKind, OperationState
 from fleet.model.operations.operation import WorkResult
@@ -40,7 +41,7 @@ REST_SECONDS: Final = 600  # after a failure
 SYSTEM_ENDED: Final = "the rescue system no longer runs"
 
 
-def request(ctx: Context, uuid: str, cause: str, *, as_of_us: int | None = None, by: str = "") -> None:
+def request(ctx: Context, uuid: str, cause: str, *, as_of_us: int | None = None, by: Actor) -> None:
     """Take the next step towards the end of the instance's rescue, if any. The caller repeats this until then."""
     db = ctx.database
     queue = operations.unfinished(db, uuid)
@@ -58,7 +59,7 @@ def request(ctx: Context, uuid: str, cause: str, *, as_of_us: int | None = None,
     if queue or _has_just_failed(db, uuid):
         return
     # The rescue is not over yet: `running` would then mean the own system, which a fence or a crash starts again.
-    submit(ctx, replace(requested, changes=(_as_read(instance),), operation=_removal(ctx, instance)))
+    submit(ctx, replace(requested, changes=(_as_read(instance),), operation=_removal(ctx, instance, by)))
 
 
 def _has_just_failed(db: Database, uuid: str) -> bool:
@@ -68,23 +69,23 @@ def _has_just_failed(db: Database, uuid: str) -> bool:
     return False
 
 
-def with_end(ctx: Context, instance: InstanceView, plan: Plan, *, is_removed: bool) -> Plan:
+def with_end(ctx: Context, instance: InstanceView, plan: Plan, *, is_removed: bool, by: Actor) -> Plan:
     """Add the end of the rescue to a plan, or the operation that leads to it. The instance must be as it was read."""
     if instance.rescue is None or instance.state not in POWERED or instance.node_id is None:
         return plan
     if is_removed:
         ending = rescues.ending(ctx.database, instance)
-        events = (*plan.events, Event("instance", instance.uuid, "rescue ended", {"node": instance.node}))
+        events = (*plan.events, Event("instance", instance.uuid, "rescue ended", {"node": instance.node}, by=by))
         return replace(plan, charge=ending.charge, changes=(*ending.changes, *plan.changes), events=events)
     over = rescues.marked_over(_as_read(instance), instance)
-    return replace(plan, changes=(over, *plan.changes), operation=_removal(ctx, instance))
+    return replace(plan, changes=(over, *plan.changes), operation=_removal(ctx, instance, by))
 
 
 def _as_read(instance: InstanceView) -> InstanceChange:
     return InstanceChange(uuid=instance.uuid, as_of_us=instance.updated_at_us)
 
 
-def _removal(ctx: Context, instance: InstanceView) -> NewOperation:
+def _removal(ctx: Context, instance: InstanceView, by: Actor) -> NewOperation:
     assert instance.node_id is not None
     return NewOperation(
         uuid=ctx.new_uuid(),
@@ -93,6 +94,7 @@ def _removal(ctx: Context, instance: InstanceView) -> NewOperation:
         namespace=instance.namespace,
         node_id=instance.node_id,
         attempts_max=ATTEMPTS_MAX,
+        by=by,
     )
 
 
@@ -102,7 +104,7 @@ def report_ended(scope: NodeScope, node_id: int, uuid: Id, as_of_us: int) -> Non
     scope.require(node_id)
     instance = instances.get(scope.db, uuid)
     if instance is not None and instance.node_id == node_id and not operations.unfinished(scope.db, uuid):
-        request(scope.ctx, uuid, SYSTEM_ENDED, as_of_us=as_of_us)
+        request(scope.ctx, uuid, SYSTEM_ENDED, as_of_us=as_of_us, by=FLEET)
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,7 +145,9 @@ def done(operation: HeldOperation, guest: GuestInfo | None, *, is_off: bool) -> 
         change = operation.change(states=POWERED, guest=facts_of(guest))
         if is_off and instance.state is InstanceState.RUNNING:
             change = replace(change, to_state=InstanceState.STOPPED)
-        return operation.settle(with_end(operation.ctx, instance, Plan(changes=(change,)), is_removed=True))
+        return operation.settle(
+            with_end(operation.ctx, instance, Plan(changes=(change,)), is_removed=True, by=operation.by)
+        )
 
     return end_as_read(operation, settle)
 
@@ -160,7 +164,9 @@ def failed(operation: HeldOperation, error: Text, *, is_off: bool) -> WorkResult
         if instance.is_in_rescue:
             change = replace(change, to_state=InstanceState.STOPPED)
         if ending.state is OperationState.FAILED:
-            return operation.end(*ending, with_end(operation.ctx, instance, Plan(changes=(change,)), is_removed=True))
+            return operation.end(
+                *ending, with_end(operation.ctx, instance, Plan(changes=(change,)), is_removed=True, by=operation.by)
+            )
         over = rescues.marked_over(replace(change, as_of_us=instance.updated_at_us), instance)
         return operation.end(*ending, Plan(changes=(over,)))
 

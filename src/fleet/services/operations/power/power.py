@@ -14,6 +14,7 @@ from fleet.ledger.records.events import Event, unrequested_stop
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import CancelRequest, Ending, NewOperation
 from fleet.ledger.records.task_state import maintenance_guests
+from fleet.model.access.actor import Actor
 from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.errors import Conflict
 from fleet.model.instances.sizes import GuestSizes
@@ -71,7 +72,7 @@ def change_power(
     shutdown_seconds: int | None = None,
     from_cdrom: bool = False,
     new_tpm: bool = False,
-    by: str = "",
+    by: Actor,
 ) -> AcceptedRequest:
     """Carry out a user's request. After a stop, a maintenance no longer starts the guest that it has stopped.
 
@@ -102,7 +103,7 @@ def _holds_up_maintenance(db: Database, uuid: str) -> bool:
     return own_instance(db, uuid, None).state is InstanceState.RUNNING
 
 
-def _acknowledge_stop(ctx: Context, uuid: str, by: str) -> None:
+def _acknowledge_stop(ctx: Context, uuid: str, by: Actor) -> None:
     """The stop of a guest that has crashed or powered itself off says that it may stay off."""
     instance = own_instance(ctx.database, uuid, None)
     if instance.shown_state != InstanceState.STOPPED:
@@ -125,7 +126,7 @@ def queue_power_change(
     shutdown_seconds: int | None = None,
     from_cdrom: bool = False,
     new_tpm: bool = False,
-    by: str = "",
+    by: Actor,
 ) -> AcceptedRequest:
     """Queue a start, stop or reboot behind the instance's other operations. `force` does not ask the guest.
 
@@ -165,6 +166,7 @@ def queue_power_change(
             known=[earlier.uuid for earlier in queue],
             params=params.stored() or None,
             deadline_seconds=HARD_REBOOT_DEADLINE_SECONDS if is_hard_reboot else None,
+            by=by,
         )
         payload = {"operation": operation.uuid, "force": force}
         if new_tpm:
@@ -271,7 +273,7 @@ def begin(operation: HeldOperation) -> PowerJob | WorkResult:
     if operation.leased.cancel_requested_at is not None:
         return operation.end(OperationState.CANCELLED, CANCELLED)
     if is_blocked:
-        snapshot_schedule.cancel_among(operation.ctx, _ahead_of(operation))  # a copy can take hours
+        snapshot_schedule.cancel_among(operation.ctx, _ahead_of(operation), by=operation.by)  # a copy can take hours
         return operation.wait_while(must_wait)
     if operation.leased.is_restart and instance.restart is RestartPolicy.NO:
         return operation.end(OperationState.CANCELLED, "its instance no longer has the restart policy on-failure")
@@ -363,7 +365,9 @@ def done(operation: HeldOperation, guest: GuestInfo | None) -> WorkResult:
 def rescue_stopped(operation: HeldOperation, guest: GuestInfo | None, *, is_removed: bool) -> WorkResult:
     def settle(instance: InstanceView) -> WorkResult:
         stopped = _result(operation, guest)
-        return operation.settle(end_rescue.with_end(operation.ctx, instance, stopped, is_removed=is_removed))
+        return operation.settle(
+            end_rescue.with_end(operation.ctx, instance, stopped, is_removed=is_removed, by=operation.by)
+        )
 
     return end_as_read(operation, settle)
 

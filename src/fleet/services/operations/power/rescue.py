@@ -20,6 +20,7 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.task_state import maintenance_guests
+from fleet.model.access.actor import Actor
 from fleet.model.base.arch import effective_arch
 from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.errors import Conflict
@@ -69,7 +70,7 @@ def rescue_instance(
     ssh_keys: Sequence[str] = (),
     *,
     names_nodes: bool = False,
-    by: str = "",
+    by: Actor,
 ) -> AcceptedRequest | Refusal:
     """Without `ssh_keys`, the instance's own apply. `names_nodes`: a refusal may name the nodes that have room."""
     db = ctx.database
@@ -97,6 +98,7 @@ def rescue_instance(
             node_id=instance.node_id,
             known=(),
             params=params.stored(),
+            by=by,
         )
         payload = {"operation": operation.uuid, "image": image.name, "disk_gb": rescue.disk_gb}
         plan = replace(
@@ -203,6 +205,8 @@ def give_up(operation: HeldOperation, ending: Interruption, *, is_removed: bool)
     """`is_removed`: the node has neither the rescue system nor its disk."""
 
     def end(instance: InstanceView) -> WorkResult:
-        return operation.end(*ending, end_rescue.with_end(operation.ctx, instance, Plan(), is_removed=is_removed))
+        return operation.end(
+            *ending, end_rescue.with_end(operation.ctx, instance, Plan(), is_removed=is_removed, by=operation.by)
+        )
 
     return end_as_read(operation, end)

@@ -22,6 +22,7 @@ from fleet.ledger.records import operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.operations import NewOperation
+from fleet.model.access.actor import RECOVERY
 from fleet.model.lifecycle import OperationKind, OperationState
 from fleet.model.operations.operation import AFTER_RESTART
 from fleet.model.operations.operation_params import PowerParams
@@ -42,6 +43,7 @@ def new_start(ctx: Context, instance: InstanceView) -> NewOperation:
         instance_uuid=instance.uuid,
         namespace=instance.namespace,
         node_id=instance.node_id,
+        by=RECOVERY,
     )
 
 
@@ -55,14 +57,14 @@ def with_restart(ctx: Context, instance: InstanceView, crash: Plan) -> Plan:
     restarts = _restarts_in_a_row(ctx.database, instance.uuid)
     if restarts >= RESTARTS_MAX:
         payload = {"node": instance.node, "attempts": restarts}
-        given_up = Event("instance", instance.uuid, "instance is not restarted again", payload, "error")
+        given_up = Event("instance", instance.uuid, "instance is not restarted again", payload, "error", by=RECOVERY)
         return replace(crash, events=(*crash.events, given_up))
     number = restarts + 1
     delay_seconds = DELAY_SECONDS_FIRST * 2**restarts
     params = PowerParams(restart=number)
     start = replace(start_after_failure(ctx, instance), params=params.stored(), delay_seconds=delay_seconds)
     payload = {"operation": start.uuid, "attempt": number, "seconds": delay_seconds}
-    scheduled = Event("instance", instance.uuid, "instance restart scheduled", payload, "warning")
+    scheduled = Event("instance", instance.uuid, "instance restart scheduled", payload, "warning", by=RECOVERY)
     return replace(crash, operation=start, events=(*crash.events, scheduled))
 
 

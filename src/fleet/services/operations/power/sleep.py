@@ -8,6 +8,7 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instance_queries import sleepy
 from fleet.ledger.records.instances import InstanceChange
 from fleet.ledger.records.operations import NewOperation
+from fleet.model.access.actor import FLEET
 from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.lifecycle import InstanceState, OperationKind, OperationState
 from fleet.model.operations.operation import WorkResult
@@ -50,12 +51,13 @@ def report_idle(scope: NodeScope, node_id: int, uuid: Id, as_of_us: int) -> None
         node_id=node_id,
         known=(),
         deadline_seconds=power_limits.SLEEP.seconds(stored.sizes.current.memory_mb),
+        by=FLEET,
     )
     payload = {"operation": operation.uuid, "idle_seconds": instance.idle_seconds}
     plan = Plan(
         changes=(InstanceChange(uuid=uuid, states={InstanceState.RUNNING}, as_of_us=as_of_us),),
         operation=operation,
-        events=(Event("instance", uuid, "instance sleep requested", payload),),
+        events=(Event("instance", uuid, "instance sleep requested", payload, by=FLEET),),
     )
     submit(scope.ctx, plan, "worker_after_sleep_commit_before_wake")
 

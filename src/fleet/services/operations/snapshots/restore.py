@@ -19,6 +19,7 @@ from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.ledger.records.snapshots.disk_snapshots import LeavingRotation, Reading
+from fleet.model.access.actor import Actor
 from fleet.model.capacity.resources import Amounts
 from fleet.model.disks import ROOT
 from fleet.model.domains.guest_info import GuestInfo
@@ -80,7 +81,7 @@ def restore_instance(
     *,
     disks: Collection[str] | None = None,
     names_nodes: bool = False,
-    by: str = "",
+    by: Actor,
 ) -> AcceptedRequest | Refusal:
     """`disks` None restores all that the snapshot holds. `names_nodes`: a refusal may name the nodes that have room."""
     db = ctx.database
@@ -137,7 +138,7 @@ def restore_instance(
     raise Conflict(CONTENDED)
 
 
-def _plan(ctx: Context, choice: RestoreChoice, queue: Sequence[OperationView], by: str) -> Plan:
+def _plan(ctx: Context, choice: RestoreChoice, queue: Sequence[OperationView], by: Actor) -> Plan:
     snapshot = choice.snapshot
     instance = choice.instance
     assert instance.node_id is not None
@@ -161,13 +162,14 @@ def _plan(ctx: Context, choice: RestoreChoice, queue: Sequence[OperationView], b
         known=[earlier.uuid for earlier in queue],
         params=params.stored(),
         deadline_seconds=deadline_behind(queue, deadline_seconds(copied_gb)),
+        by=by,
     )
     unchanged = InstanceChange(
         uuid=instance.uuid, states={InstanceState.STOPPED}, on_node=instance.node_id, revision=instance.revision
     )
     payload = {"operation": operation.uuid, **choice.as_payload()}
     level = "warning" if choice.warnings() else "info"
-    event = Event("instance", instance.uuid, "instance restore requested", payload, level, by)
+    event = Event("instance", instance.uuid, "instance restore requested", payload, level, by=by)
     return Plan(changes=(unchanged,), operation=operation, disk_snapshot=Reading(snapshot.uuid), events=(event,))
 
 

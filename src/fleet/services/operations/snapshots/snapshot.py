@@ -30,6 +30,7 @@ from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.ledger.records.snapshots import disk_snapshots, history_clock, saved_guests, snapshot_schedules
 from fleet.ledger.records.snapshots.disk_snapshots import Adding, Completing
+from fleet.model.access.actor import Actor
 from fleet.model.conditions.condition import one_line
 from fleet.model.errors import Conflict, NameTaken, OperationLeaseLost
 from fleet.model.input_errors import invalid
@@ -83,7 +84,7 @@ class SnapshotRequested:
 
 
 def take_snapshot(
-    ctx: Context, uuid: str, namespace: str | None, name: str | None, retry_key: RetryKey | None = None, *, by: str = ""
+    ctx: Context, uuid: str, namespace: str | None, name: str | None, retry_key: RetryKey | None = None, *, by: Actor
 ) -> SnapshotRequested:
     def make(keyed: Keyed | None) -> SnapshotRequested:
         require_accepted(OperationKind.SNAPSHOT, read_situation(ctx.database, uuid, namespace), When.EVER)
@@ -100,7 +101,7 @@ def queue_snapshot(
     scheduled: bool = False,
     store: DiskSnapshotStore | None = None,
     keyed: Keyed | None = None,
-    by: str = "",
+    by: Actor,
 ) -> SnapshotRequested:
     """The reconciler has no `store`, so the room for its snapshots is first checked in `begin`."""
     for _ in range(TRIES_MAX):
@@ -155,7 +156,7 @@ def _new_snapshot(
     )
 
 
-def _plan(snapshot: DiskSnapshot, instance: InstanceView, queue: Sequence[OperationView], by: str) -> Plan:
+def _plan(snapshot: DiskSnapshot, instance: InstanceView, queue: Sequence[OperationView], by: Actor) -> Plan:
     assert instance.node_id is not None
     copied_gb = sum(disk.size_gb for disk in instance.disks if disk.snapshot)
     operation = NewOperation(
@@ -168,6 +169,7 @@ def _plan(snapshot: DiskSnapshot, instance: InstanceView, queue: Sequence[Operat
         known=[earlier.uuid for earlier in queue],
         params=SnapshotParams(snapshot=snapshot.uuid).stored(),
         deadline_seconds=deadline_behind(queue, deadline_seconds(copied_gb)),
+        by=by,
     )
     payload = {"operation": operation.uuid, "snapshot": snapshot.uuid, "name": snapshot.name}
     return Plan(

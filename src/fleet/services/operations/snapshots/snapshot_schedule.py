@@ -8,6 +8,7 @@ from fleet.ledger.apply import apply
 from fleet.ledger.plan import Plan
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.snapshots import snapshot_schedules
+from fleet.model.access.actor import SCHEDULE, Actor
 from fleet.model.errors import Conflict, NotFound, RateLimited
 from fleet.model.operations.operation import OperationView
 from fleet.services.base.context import Context
@@ -32,14 +33,16 @@ def start_due(ctx: Context) -> None:
         if uuid in outdated:
             continue
         try:
-            queue_snapshot(ctx, uuid, scheduled=True)
+            queue_snapshot(ctx, uuid, scheduled=True, by=SCHEDULE)
         except (Conflict, NotFound, RateLimited) as error:
             snapshot_schedules.postpone(db, uuid)
-            event = Event("instance", uuid, "scheduled snapshot postponed", {"error": error.detail}, "warning")
+            event = Event(
+                "instance", uuid, "scheduled snapshot postponed", {"error": error.detail}, "warning", by=SCHEDULE
+            )
             apply(db, [Plan(events=(event,))])
 
 
-def cancel_among(ctx: Context, unfinished: Iterable[OperationView], by: str = "") -> None:
+def cancel_among(ctx: Context, unfinished: Iterable[OperationView], by: Actor) -> None:
     """Cancel the scheduled snapshots that are in the way of more urgent work. They are taken again later."""
     for operation in unfinished:
         is_scheduled = operation.is_scheduled_snapshot
