@@ -27,6 +27,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from fleet.api.dependencies import TOKEN_CHARACTERS_MAX, client_address
 from fleet.api.problems import problem
 from fleet.api.throttles import LimitPerKey
+from fleet.model.access.permissions import Permission
 from fleet.names import SYSTEM
 from fleet.services.access.authentication import NODE_TOKEN_PREFIX, signed_claims
 from fleet.telemetry import get_logger
@@ -55,6 +56,8 @@ POLL_SECONDS: Final = 0.005
 LOG_EVERY_SECONDS: Final = 60
 TOKENS_CACHED_MAX: Final = 4096
 ANONYMOUS: Final = "(no token)"
+SYSTEM_LIMITED: Final = f"{SYSTEM} (not the admin)"
+"""Operators and holders of a tag in `system` pay apart, so that they cannot take the admin's places."""
 
 _UNGUARDED_PATHS: Final = frozenset({"/healthz", "/readyz", "/metrics", "/sf"})
 _PATHS_OF_NODES: Final = ("/nodes/", "/images/", "/operations")
@@ -79,6 +82,7 @@ class OverloadGuard:
         self._claims_of = lru_cache(TOKENS_CACHED_MAX)(signed_claims)
         self._held: Counter[str] = Counter()  # by namespace
         self._held_by_address: Counter[str] = Counter()  # of requests without a valid token
+        self._limited: set[tuple[object, ...]] = set()  # the keys and grants that pay as `SYSTEM_LIMITED`
         self._free = PLACES
         self._reads: dict[int, _Read] = {}  # those that run, by the id of their scope
         self._first_of_namespace = LimitPerKey(1)
@@ -137,7 +141,16 @@ class OverloadGuard:
         claims = self._claims_of(token, authenticator.secret) if len(token) <= TOKEN_CHARACTERS_MAX else None
         if claims is None or claims["exp"] <= authenticator.last_time:
             return ANONYMOUS
-        return str(claims["ns"])
+        if claims["ns"] != SYSTEM:
+            return str(claims["ns"])
+        # A token says nothing about rights, and the guard cannot wait for the database. So it remembers earlier checks.
+        holder = (claims.get("key"), claims.get("made"), claims.get("grant"))
+        caller = authenticator.cached(token)
+        if caller is not None and not caller.may(Permission.EXCEED_LIMITS):
+            if len(self._limited) >= TOKENS_CACHED_MAX:
+                self._limited.clear()
+            self._limited.add(holder)
+        return SYSTEM_LIMITED if holder in self._limited else SYSTEM
 
     def _has_place(self, namespace: str, address: str | None) -> bool:
         """Without a token, addresses share their places as namespaces do, so that one cannot stop all logins."""

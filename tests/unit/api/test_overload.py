@@ -16,7 +16,9 @@ import pytest
 from fleet.api import overload
 from fleet.api.metrics import PROBLEMS
 from fleet.api.overload import FLOOD_PLACES, PLACES, PLACES_RESERVED, READS_AT_ONCE, OverloadGuard, release_place
+from fleet.model.access.rights import Rights, Role
 from fleet.release import RELEASE
+from fleet.services.access.caller import Caller
 from tests.support.api.api_client import ADMIN, TOKEN, admin_on_sqlite
 
 SECRET = "s" * 32
@@ -26,8 +28,8 @@ HALF = PLACES // 2
 THIRD = PLACES // 3
 
 
-def token_of(namespace: str, *, secret: str = SECRET, expires: int = YEAR_2100) -> str:
-    return jwt.encode({"ns": namespace, "key": "k", "made": 1, "exp": expires}, secret)
+def token_of(namespace: str, *, key: str = "k", secret: str = SECRET, expires: int = YEAR_2100) -> str:
+    return jwt.encode({"ns": namespace, "key": key, "made": 1, "exp": expires}, secret)
 
 
 def in_event_loop(test):
@@ -44,6 +46,7 @@ class Api:
         self.method = "POST"
         self.address = "192.0.2.1"
         self.started: list[str] = []  # the tokens of the requests that reached the application
+        self.verified: dict[str, Caller] = {}  # by token
         self.sent: list[dict] = []
         self.finish = asyncio.Event()
         self.requests: list[asyncio.Task] = []
@@ -66,7 +69,8 @@ class Api:
     async def request(self, token: str, count: int = 1, path: str = "/instances", kind: str = "http") -> int:
         """Send requests at once, and return how many were refused after one turn of the event loop."""
         context = SimpleNamespace(settings=SimpleNamespace(api_trusted_proxies=()))
-        state = SimpleNamespace(authenticator=SimpleNamespace(secret=SECRET, last_time=1000), context=context)
+        authenticator = SimpleNamespace(secret=SECRET, last_time=1000, cached=self.verified.get)
+        state = SimpleNamespace(authenticator=authenticator, context=context)
         headers = [(b"authorization", f"Bearer {token}".encode())]
         scope = {
             "type": kind,
@@ -135,6 +139,19 @@ async def test_nodes_and_probes_are_neither_refused_nor_delayed(token: str, path
 
     assert await api.request(token, PLACES, path, kind) == 0
     assert api.started.count(token) == PLACES
+
+
+@in_event_loop
+async def test_an_operator_of_system_cannot_take_the_places_of_the_admin() -> None:
+    api = Api()
+    token = token_of("system", key="contractor")
+    api.verified[token] = Caller(namespace="system", key="contractor", rights=Rights(Role.OPERATOR))
+    await api.request(token)
+    api.verified.clear()
+
+    assert await api.request(token, PLACES) > 0
+
+    assert await api.request(token_of("system"), PLACES_RESERVED) == 0
 
 
 @in_event_loop
