@@ -65,3 +65,29 @@ def test_create_whose_guest_has_crashed_fails_and_is_in_the_state(monkeypatch):
     summaries = [diagnostic.summary for diagnostic in context.diagnostics.to_pb()]
     assert summaries == ["instance web is in state stopped: guest crashed"]
     assert state["id"] == ended_work.UUID
+
+
+@pytest.mark.parametrize(
+    ("namespace", "admin", "tag", "problem"),
+    [
+        ("shop", True, None, None),
+        ("system", False, None, None),
+        ("shop", False, None, "instance web belongs to the namespace shop"),
+        ("system", False, "role=web", "instance web is deleted, or lacks the tag role=web"),
+    ],
+)
+def test_an_unseen_instance_leaves_the_state_only_if_the_key_would_see_it(namespace, admin, tag, problem):
+    context = SimpleNamespace(diagnostics=Diagnostics())
+    caller = {"namespace": "system", "role": "viewer" if admin else "operator", "permissions": []}
+    with scripted_api() as api:
+        api.answers.append((404, {"code": "not_found", "detail": "no such instance"}, {}))
+        api.answers.append((200, caller | {"admin": admin, "tag": tag}, {}))
+        connection = Connection({"FLEET_URL": api.url, "FLEET_KEY": "key"})
+        connection.open(dict.fromkeys(setting.name for setting in SETTINGS))
+        resource = InstanceResource(connection)
+        unset = dict.fromkeys(attribute.name for attribute in resource.get_schema().attributes)
+
+        with connection.client:
+            resource.read(context, unset | {"id": UUID, "name": "web", "namespace": namespace})
+
+    assert [diagnostic.summary for diagnostic in context.diagnostics.to_pb()] == ([problem] if problem else [])

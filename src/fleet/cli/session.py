@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from fleet.cli.outcome import Misused
 from fleet.cli.printing.output import Output, note
+from fleet.names import SYSTEM
 
 if TYPE_CHECKING:
     from fleet.client import Client
@@ -45,6 +46,11 @@ class CliContext:
                 sleep=self._sleep,
             )
         return self._api
+
+    @property
+    def is_admin(self) -> bool:
+        """Whether the user reads the whole cluster. Only in `system` does that need a request."""
+        return self.api.namespace == SYSTEM and self.api.permissions().admin
 
     def _sleep(self, seconds: float) -> None:
         """Wait before a retry. Say so whenever the waits have added up to a time that a person notices."""

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from fleet.client.networks import Networks
     from fleet.client.nodes import Nodes, Tasks
     from fleet.client.quotas import Quotas
-    from fleet.client.records import Status
+    from fleet.client.records import Permissions, Status
     from fleet.client.snapshot_policies import SnapshotPolicies
     from fleet.client.snapshots import Snapshots
 
@@ -112,6 +112,12 @@ class Client(Session):
         from fleet.client.namespaces import Claims
 
         return Claims(self)
+
+    def permissions(self) -> "Permissions":
+        """Return what this client may do. Its namespace does not tell: an operator of `system` is no admin."""
+        from fleet.client.records import Permissions
+
+        return Permissions.of(self.get("/auth/permissions"))
 
     def status(self) -> "Status":
         """Return the conditions, and whether the fleet could lose any one host now. Admin only."""

@@ -20,6 +20,15 @@ class Amounts(Record):
 
 
 @dataclass(frozen=True, kw_only=True)
+class Permissions(Record):
+    namespace: str
+    role: str
+    tag: str | None
+    admin: bool  # it reads the whole cluster
+    permissions: list[str]
+
+
+@dataclass(frozen=True, kw_only=True)
 class PendingResize(Record):
     current: Amounts
     target: Amounts

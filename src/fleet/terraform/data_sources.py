@@ -222,9 +222,12 @@ def _require_nodes_visible(client: Client) -> None:
 
 
 def _require_admin(client: Client, subject: str, *hints: str) -> None:
-    if client.namespace != SYSTEM:
-        message = f"only the admin can see {subject}, and the provider is logged in to {client.namespace}"
-        raise Problem(message, f"Use a key of the namespace {SYSTEM}; a read-only one is enough.", *hints)
+    caller = client.permissions()
+    if not caller.admin:
+        message = (
+            f"only the admin can see {subject}, and the provider is logged in to {client.namespace} as {caller.role}"
+        )
+        raise Problem(message, f"Use a key of an owner or a viewer of {SYSTEM}, without a tag.", *hints)
 
 
 def _wanted_values(given: State, choices: Mapping[str, Collection[str]]) -> State:

@@ -28,7 +28,6 @@ from fleet.model.input_errors import refusal_of
 from fleet.model.instances.sizes import Size
 from fleet.model.request import InstanceRequest, PlacementRequest
 from fleet.model.virtual_hardware import changed_drives
-from fleet.names import SYSTEM
 from fleet.terraform import data_disks, instance_arguments, interfaces, protection, virtual_hardware
 from fleet.terraform.attributes import TEXT, TEXT_MAP, TEXTS, Argument, Change, State, is_known, output, without_nulls
 from fleet.terraform.instance_arguments import DIGEST, HARDWARE, arguments_of, request_body, update_body
@@ -238,11 +237,15 @@ class InstanceResource(FleetResource):
         try:
             instance = client.instances.get(state["id"])
         except NotFound:
-            if client.namespace == SYSTEM or state["namespace"] in {None, client.namespace}:
-                return None
-            # To a tenant, another namespace's instance looks like a deleted one.
-            message = f"instance {state['name']} belongs to the namespace {state['namespace']}"
-            raise Problem(message, f"the provider is logged in to {client.namespace}, which cannot see it") from None
+            # An instance that the key cannot see looks like a deleted one, and must not leave the state.
+            caller = client.permissions()
+            if not caller.admin and state["namespace"] not in {None, client.namespace}:
+                message = f"instance {state['name']} belongs to the namespace {state['namespace']}"
+                raise Problem(message, f"the provider's key in {client.namespace} cannot see it") from None
+            if caller.tag is not None:
+                message = f"instance {state['name']} is deleted, or lacks the tag {caller.tag}"
+                raise Problem(message, "the provider's key is limited to that tag; use one without a tag") from None
+            return None
         return None if instance.state == "deleted" else instance
 
     @reporting

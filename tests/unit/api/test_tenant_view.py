@@ -114,7 +114,7 @@ def test_capacity_does_not_claim_that_there_are_no_nodes(capsys: pytest.CaptureF
     totals = {"fits": 3, "binds": "cpus", "nodes": 2, "nodes_with_room": 2, "charged_to": {"fits": None}}
     answer = redaction.capacity(totals | {"items": [{"node": "n1"}], "next_cursor": "1"})
     api = SimpleNamespace(get=lambda *_, **__: answer)
-    cli = SimpleNamespace(output=Output(OutputFormat.HUMAN), api=api, namespace="acme")
+    cli = SimpleNamespace(output=Output(OutputFormat.HUMAN), api=api, is_admin=False)
     placement.capacity(cli, shape="1x512x1", constraints=placement.ConstraintOptions())
 
     assert capsys.readouterr().out.endswith("2 of 2 nodes have capacity\n")

@@ -20,7 +20,6 @@ from fleet.cli.parsing.sizes import MEMORY
 from fleet.cli.session import CliContext
 from fleet.client.routes import without_none
 from fleet.model.base.short_ids import shortened
-from fleet.names import SYSTEM
 
 if TYPE_CHECKING:
     from fleet.cli.guest_import.plan import Choices
@@ -79,7 +78,7 @@ class ImportOptions:
         )
         return Choices(
             name=name,
-            is_admin=cli.namespace == SYSTEM,
+            is_admin=cli.is_admin,
             fields=fields,
             virtual_hardware=virtual_hardware.virtual_hardware_fields(),
             maps=self.map or [],

@@ -35,7 +35,6 @@ from fleet.cli.session import CliContext
 from fleet.client import ClientError
 from fleet.client.routes import segment, without_none
 from fleet.model.capacity.resources import DIMENSIONS
-from fleet.names import SYSTEM
 
 app = CommandGroup()
 STATUS: Final = ("name", "state", "scheduling")
@@ -589,7 +588,7 @@ def use(
 
     if name is not None and (clear or not is_name(name)):
         raise Misused("give a node or --clear, not both" if clear else f"{name!r} is not a node's name")
-    if name and cli.namespace == SYSTEM:  # tenants cannot look nodes up
+    if name and cli.is_admin:  # tenants cannot look nodes up
         cli.api.get(_path(name))
     if name or clear:
         node_scope.store(cli, name)

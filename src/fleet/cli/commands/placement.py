@@ -56,7 +56,6 @@ from fleet.model.lifecycle import RestartPolicy
 from fleet.model.scheduling.labels import is_label
 from fleet.model.snapshots.snapshot_coverage import PolicyUse
 from fleet.model.spelling import suggestion
-from fleet.names import SYSTEM
 from fleet.placement.explain.ruled_out import predicate, stage_words
 
 EXPLAIN_ROWS_MAX: Final = 10
@@ -333,7 +332,7 @@ def capacity(
         show_survival(cli, survive, node, everything=all_nodes)
         return
     is_bare = shape is None and node is None and not network and constraints == ConstraintOptions()
-    if is_bare and cli.namespace == SYSTEM:
+    if is_bare and cli.is_admin:
         show_forecast(cli.output, read_forecast(cli), everything=all_nodes)
         return
     if shape is None or node is not None:
@@ -364,7 +363,7 @@ def capacity(
         output.listing(result["items"], ("node", "fits", "binds", "reason"), title="nodes")
     if result["next_cursor"] is not None:
         output.text(f"… and {result['nodes'] - len(result['items'])} more nodes; --all shows them")
-    if output.is_human and cli.namespace == SYSTEM:
+    if output.is_human and cli.is_admin:
         _print_recovery(cli, everything=all_nodes)
 
 

@@ -20,7 +20,7 @@ from fleet.cli.outcome import Misused
 from fleet.client import Client, NotFound
 from fleet.client.records import Instance
 from fleet.model.lifecycle import InstanceState, Origin, RestartPolicy
-from fleet.names import SYSTEM, qualified
+from fleet.names import qualified
 from fleet.storage.formats.image_file import BadImage
 from fleet.sysfs.boot_id import boot_id
 
@@ -44,14 +44,14 @@ class AdoptedGuest:
         self._name_aside = instance.name  # as the last `explain` has announced it
 
     @classmethod
-    def described_by(cls, api: Client, guest: SourceGuest, own_namespace: str) -> Self | None:
+    def described_by(cls, api: Client, guest: SourceGuest) -> Self | None:
         try:
             instance = api.instances.get(str(UUID(guest.uuid)))
         except (ValueError, NotFound):  # it has no uuid, or fleet does not know it
             return None
         if instance.origin != Origin.ADOPTED or instance.state == InstanceState.DELETED:
             return None
-        if own_namespace != SYSTEM:
+        if not api.permissions().admin:
             raise Misused(f"this is the adopted guest {instance.name}, which only the admin can import")
         return cls(api, instance)
 

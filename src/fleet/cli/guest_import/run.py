@@ -64,7 +64,7 @@ class GuestImport:
     ) -> None:
         conversion.require_qemu_img()
         guest = read_guest()
-        self.adopted = AdoptedGuest.described_by(cli.api, guest, cli.namespace)
+        self.adopted = AdoptedGuest.described_by(cli.api, guest)
         if self.adopted is not None:
             guest = self.adopted.with_own_disks(guest, given_disks)
             choices = self.adopted.in_own_namespace(choices)

@@ -11,7 +11,6 @@ from fleet.cli.outcome import CliRefusal, Misused
 from fleet.cli.printing.question import confirm_loss
 from fleet.cli.session import CliContext
 from fleet.model.lifecycle import InstanceState
-from fleet.names import SYSTEM
 
 Tagged = Mapping[str, Mapping[str, Any]]
 """Instances by name, or by uuid where several share a name."""
@@ -43,7 +42,9 @@ class TagOptions:
         found = [one for one in reversed(listed) if with_deleting or one["state"] != InstanceState.DELETING]
         if not found:
             detail = f"no instance of namespace {namespace} has the tag {' and '.join(self.tag)}"
-            hints = ["For those of a tenant, add --namespace NAME"] if namespace == SYSTEM else []
+            hints = (
+                ["For those of a tenant, add --namespace NAME"] if namespace == cli.namespace and cli.is_admin else []
+            )
             raise CliRefusal({"code": "not_found", "missing": "instance", "detail": detail}, hints=hints)
         name_counts = Counter(one["name"] for one in found)
         return {one["name"] if name_counts[one["name"]] == 1 else one["uuid"]: one for one in found}

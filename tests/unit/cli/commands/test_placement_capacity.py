@@ -18,7 +18,7 @@ def output_lines(capsys: pytest.CaptureFixture[str], *, fits: int | None = None,
     charged = {"payer": "claim", "fits": fits, "binds": None if fits is None else "memory_mb"}
     found = {"fits": 3, "on_nodes": 3, "nodes": 1, "nodes_with_room": 1, "items": [NODE], "next_cursor": None}
     api = SimpleNamespace(get=lambda *_, **__: {**found, "charged_to": charged, **figures})
-    cli = SimpleNamespace(output=Output(OutputFormat.HUMAN), api=api, namespace="acme")
+    cli = SimpleNamespace(output=Output(OutputFormat.HUMAN), api=api, is_admin=False)
     placement.capacity(cli, shape="1x512x1", constraints=placement.ConstraintOptions())
     return capsys.readouterr().out.splitlines()
 
