@@ -56,6 +56,7 @@ from tests.benchmarks import (
     starts,
     storage_creates,
     survival,
+    tag_lists,
     unwatched_guests,
     views,
     whole_creates,
@@ -113,6 +114,7 @@ NAMES = (
     "data-disk",
     "groups",
     "hardware",
+    "tag-lists",
     "drain",
     "reconcile",
     "creates-5000",
@@ -199,6 +201,8 @@ class Bench:
                 self._measure(lambda: forecasts.measure(server))
             if "races" in self._only:
                 self._measure(lambda: creates.races(server))
+            if "tag-lists" in self._only:
+                self._measure(lambda: tag_lists.beside_owner(server, self._pace[0]))
             if "drain" in self._only:
                 self._measure(lambda: drains.drains(server, (10,) if self._pace[0] == 1 else (2, 5, 10)))
             if "reconcile" in self._only:

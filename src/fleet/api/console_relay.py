@@ -29,7 +29,7 @@ CLOSE_SECONDS_MAX: Final = 2
 CLOSINGS: Final = {
     Ending.PORT_CLOSED: (status.WS_1000_NORMAL_CLOSURE, "the guest has stopped, or has moved to another node"),
     Ending.TAKEN_OVER: (4001, "another connection has taken the console over"),
-    Ending.KEY_ENDED: (4002, "the key was revoked or has expired"),
+    Ending.KEY_ENDED: (4002, "the key was revoked or has expired, or the guest has lost its tag"),
     Ending.READER_STALLED: (4003, f"the client has read nothing for {STALL_SECONDS_MAX} s"),
     Ending.DATABASE_LOST: (4004, "the key cannot be checked, because the database does not answer"),
     Ending.HYPERVISOR_LOST: (4005, "the node's worker has lost its connection to libvirt"),

@@ -18,8 +18,9 @@ from starlette.requests import HTTPConnection
 
 from fleet.api import dry_run
 from fleet.api.access import authorize
-from fleet.ledger.records import instances, short_ids
+from fleet.ledger.records import instances, reached, short_ids
 from fleet.model.access.permissions import Permission
+from fleet.model.access.reach import Reach
 from fleet.model.errors import AmbiguousName, DeletedInstance, NoSuch, Unauthenticated
 from fleet.model.input_errors import invalid
 from fleet.model.request import is_name
@@ -155,6 +156,8 @@ async def retry_key(request: Request, caller: CallerDep, idempotency_key: KeyHea
         return None
     if not _PRINTABLE.fullmatch(idempotency_key):
         raise invalid("Idempotency-Key", "must be 1-255 printable ASCII characters")
+    if caller.rights.tag is not None:  # a conflict would show which keys others have used
+        idempotency_key = hashlib.sha256(json.dumps([str(caller.rights.tag), idempotency_key]).encode()).hexdigest()
     body = await request.json() if await request.body() else None
     text = json.dumps([caller.namespace, request.method, request.url.path, body], sort_keys=True)
     return RetryKey(namespace=caller.namespace, key=idempotency_key, digest=hashlib.sha256(text.encode()).hexdigest())
@@ -177,23 +180,25 @@ InstanceReference = Annotated[
 
 
 def resolve_instance(ctx: Context, caller: Caller, reference: UUID | str, namespace: str | None = None) -> str:
-    """Return a uuid unchecked, or look a name up among the caller's instances that are not deleted.
+    """Look a name up among the caller's instances that are not deleted. A uuid is checked only against a tag.
 
     A text that is no name may be a short id. `namespace` narrows the admin's search.
     """
-    if isinstance(reference, UUID):
-        return str(reference)
-    scope = namespace if caller.scope is None else caller.scope
     db = ctx.database
-    same = matches("instance", scope, lambda owner: instances.listing(db, owner, SAME_NAME_SHOWN_MAX, name=reference))
+    reach = caller.reach or Reach.of(namespace)
+    if isinstance(reference, UUID):
+        if caller.rights.tag is not None and not reached.has_instance(db, reach, str(reference)):
+            raise NoSuch("instance")
+        return str(reference)
+    same = matches("instance", reach, lambda owner: instances.listing(db, owner, SAME_NAME_SHOWN_MAX, name=reference))
     if not same:
-        deleted = instances.listing(db, scope, 1, name=reference, state="deleted")
+        deleted = instances.listing(db, reach, 1, name=reference, state="deleted")
         if deleted:
             raise DeletedInstance(deleted[0].uuid)
-        uuid = short_ids.whole_id(db, "instance", reference, scope)
+        uuid = short_ids.whole_id(db, "instance", reference, reach)
         if uuid is not None:
             return uuid
-        names = instances.names(db, scope, NAMES_COMPARED_MAX)
+        names = instances.names(db, reach, NAMES_COMPARED_MAX)
         raise NoSuch("instance", nearest=nearest_but_siblings(reference, names))
     if len(same) > 1:
         listed = [{"uuid": one.uuid, "namespace": one.namespace, "state": one.state, "node": one.node} for one in same]
@@ -201,8 +206,18 @@ def resolve_instance(ctx: Context, caller: Caller, reference: UUID | str, namesp
     return same[0].uuid
 
 
+def keeps_access(request: HTTPConnection, caller: Caller, token: str, instance_uuid: str) -> bool:
+    """Whether a console, a screen or a typing may go on. It asks the database."""
+    state = request.app.state
+    if not state.authenticator.key_is_valid(token):
+        return False
+    return caller.rights.tag is None or reached.has_instance(state.context.database, caller.reach, instance_uuid)
+
+
 async def _instance_in_path(ctx: ContextDep, caller: CallerDep, uuid: Annotated[InstanceReference, Path()]) -> str:
-    return str(uuid) if isinstance(uuid, UUID) else await run_sync(resolve_instance, ctx, caller, uuid)
+    if isinstance(uuid, UUID) and caller.rights.tag is None:  # saves the thread
+        return str(uuid)
+    return await run_sync(resolve_instance, ctx, caller, uuid)
 
 
 async def _instance_in_query(

@@ -7,6 +7,7 @@ from uuid import UUID
 from pydantic import Field, PlainValidator
 
 from fleet.ledger.records import short_ids
+from fleet.model.access.reach import Reach
 from fleet.model.base.short_ids import CHARACTERS_MIN, is_short_id
 from fleet.model.errors import NoSuch
 from fleet.services.base.context import Context
@@ -28,11 +29,11 @@ IdPath = Annotated[
 ]
 
 
-def resolve_id(ctx: Context, kind: short_ids.Kind, given: UUID | str, namespace: str | None = None) -> str:
-    """Return a uuid unchecked. Look a short id up in the caller's `namespace`, so that no foreign id is revealed."""
+def resolve_id(ctx: Context, kind: short_ids.Kind, given: UUID | str, reach: Reach | None = None) -> str:
+    """Return a uuid unchecked. Look a short id up within the caller's `reach`, so that no foreign id is revealed."""
     if isinstance(given, UUID):
         return str(given)
-    uuid = short_ids.whole_id(ctx.database, kind, given, namespace)
+    uuid = short_ids.whole_id(ctx.database, kind, given, reach)
     if uuid is None:
         raise NoSuch(kind)
     return uuid

@@ -1,4 +1,4 @@
-"""Applies SHOW_NODES_TO_TENANTS=false to the responses that describe placements."""
+"""Applies SHOW_NODES_TO_TENANTS=false to the responses that describe placements, and a tag to each refusal."""
 
 import json
 from dataclasses import dataclass
@@ -9,6 +9,7 @@ from starlette.datastructures import MutableHeaders
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from fleet.api.problems import CODE_IN_SCOPE
+from fleet.api.tag_view import TagView
 from fleet.model.access.permissions import Permission
 from fleet.services.scheduling import redaction
 from fleet.services.scheduling.redaction import View
@@ -69,6 +70,8 @@ async def _view_for(scope: Scope, status: int) -> View | None:
     caller = scope.get("caller")
     if caller is None or caller.may(Permission.SEE_NODES):
         return None
+    if caller.rights.tag is not None and status >= 400:  # no route that it may use places a guest
+        return TagView.of(scope["app"].state.context.database, caller).problem
     path = scope["route"].path  # the template, because a key or an instance may be called `events`
     may_place = scope["method"] == "POST" or path == "/instances/{uuid}/disks/{name}"
     may_be_refusal = status >= 400 and may_place and path.startswith(("/instances", "/sf/instances"))

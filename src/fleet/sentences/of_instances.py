@@ -15,7 +15,7 @@ _EVACUATIONS: Final = {
 _DETACHMENTS: Final = {
     "port_closed": "the guest has stopped or moved",
     "taken_over": "someone else has attached",
-    "key_ended": "the key has ended",
+    "key_ended": "its user's access has ended",
     "reader_stalled": "the client stopped reading",
     "api_stopped": "the API has stopped",
     "database_lost": "the database did not answer",

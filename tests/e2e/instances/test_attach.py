@@ -143,6 +143,21 @@ def test_idle_session_ends_with_its_key(rig, tenant, namespace):
         assert close_frame(websocket).code == 4002
 
 
+def test_console_needs_the_tag_of_its_key_and_ends_without_it(rig, tenant, namespace):
+    uuid = rig.guest(tenant)
+    body = {"name": "contractor", "role": "operator", "tag": "role=web"}
+    key = tenant.post(f"/auth/namespaces/{namespace}/keys", body).json()["key"]
+    with As.login(rig.api.url, namespace, key) as contractor:
+        assert rig.refusal(contractor.token, uuid) == (404, "no such instance")
+        tenant.call("PATCH", f"/instances/{uuid}", {"tags": {"role": "web"}}).raise_for_status()
+
+        with rig.attach(contractor.token, uuid) as websocket:
+            assert echo(websocket, b"a") == b"A"
+            tenant.call("PATCH", f"/instances/{uuid}", {"tags": {"role": "db"}}).raise_for_status()
+
+            assert close_frame(websocket).code == 4002
+
+
 def test_flooding_guest_with_stalled_reader_delays_no_other_instance(rig, tenant):
     loud = rig.guest(tenant)
     quiet = rig.guest(tenant)

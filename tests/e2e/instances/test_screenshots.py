@@ -224,6 +224,22 @@ def test_no_key_is_pressed_once_revocation_has_answered(rig, tenant, namespace):
     assert len(guest.presses) == 1
 
 
+def test_typing_ends_when_the_guest_loses_the_tag_of_the_key(rig, tenant, namespace):
+    path, guest = rig.guest(tenant)
+    tenant.call("PATCH", path, {"tags": ["web"]}).raise_for_status()
+    body = {"name": "contractor", "role": "operator", "tag": "web"}
+    key = tenant.post(f"/auth/namespaces/{namespace}/keys", body).json()["key"]
+    guest.may_go_on.clear()
+    with As.login(rig.api.url, namespace, key) as contractor, ThreadPoolExecutor(1) as pool:
+        typing = pool.submit(contractor.post, f"{path}/keys", {"text": "a" * 1000})
+        await_first_press(guest)
+
+        tenant.call("PATCH", path, {"tags": {"web": None}}).raise_for_status()
+        guest.may_go_on.set()
+
+        assert "lost its tag" in assert_problem(typing.result(), 409, "conflict")["detail"]
+
+
 def test_typing_ends_when_its_client_leaves(rig, tenant):
     path, guest = rig.guest(tenant)
     guest.may_go_on.clear()

@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 
 from fleet.ledger.records import instances
+from fleet.model.access.reach import Reach
 from fleet.model.request import InstanceRequest
 from tests.support.ledger import fleet_setup
 
@@ -41,7 +42,7 @@ def test_search_matches_parts_of_names_and_all_given_tags(db):
         fleet_setup.applied(db, replace(plan, instance=replace(plan.instance, request=request)))
 
     def found(namespace=None, **filters):
-        return {view.name for view in instances.page(db, namespace, 10, **filters)[0]}
+        return {view.name for view in instances.page(db, Reach.of(namespace), 10, **filters)[0]}
 
     assert found(search="wEB") == found(tags=[("role", "web")]) == {"Web-1", "web_2"}
     assert found(search="_") == {"web_2"}
@@ -66,7 +67,7 @@ def test_search_finds_reported_and_reserved_addresses(db):
     fleet_setup.execute(db, "UPDATE instances SET guest = :report WHERE name = 'reports'", report=report)
 
     def found(text, namespace=None):
-        return {view.name for view in instances.page(db, namespace, 10, search=text)[0]}
+        return {view.name for view in instances.page(db, Reach.of(namespace), 10, search=text)[0]}
 
     assert found("192.0.2.") == {"reports", "named"}
     assert found("192.0.2.1") == found("2001:DB8:0::50") == found("2001:db8::") == found(":40001") == {"reports"}

@@ -9,6 +9,7 @@ import pytest
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import operations
+from fleet.model.access.reach import Reach
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import OperationKind, OperationState
 from fleet.model.operations.operation import LeasedOperation
@@ -222,7 +223,7 @@ def test_listing_is_newest_first_and_pages(db: Database) -> None:
     assert [item.created_at for item in [*first, *rest]] == sorted(
         (item.created_at for item in [*first, *rest]), reverse=True
     )
-    assert operations.listing(db, 3, namespace="other") == []
+    assert operations.listing(db, 3, reach=Reach("other")) == []
     assert operations.listing(db, 3, state=OperationState.DONE) == []
 
 

@@ -3,6 +3,7 @@ from typing import get_args
 import pytest
 
 from fleet.ledger.records import instances, short_ids
+from fleet.model.access.reach import Reach
 from fleet.model.errors import Conflict
 from tests.support.ledger import fleet_setup
 
@@ -18,14 +19,14 @@ def test_short_id_must_be_unique_among_what_the_caller_sees(db):
         fleet_setup.execute(db, rename, uuid=uuid, namespace=namespace, old=old)
     assert instances.get(db, FIRST)
 
-    assert short_ids.whole_id(db, "instance", "0123ABCD", "shop") == FIRST
+    assert short_ids.whole_id(db, "instance", "0123ABCD", Reach("shop")) == FIRST
     assert short_ids.whole_id(db, "instance", "0123abcd-1") == SECOND
-    assert short_ids.whole_id(db, "instance", "0123abcd-1", "shop") is None
-    assert short_ids.whole_id(db, "instance", "0123abc", "shop") is None
+    assert short_ids.whole_id(db, "instance", "0123abcd-1", Reach("shop")) is None
+    assert short_ids.whole_id(db, "instance", "0123abc", Reach("shop")) is None
     with pytest.raises(Conflict, match=f"give more characters: {FIRST}, {SECOND}"):
         short_ids.whole_id(db, "instance", "0123abcd")
 
 
 @pytest.mark.parametrize("kind", get_args(short_ids.Kind))
 def test_unknown_short_id_finds_nothing(db, kind):
-    assert short_ids.whole_id(db, kind, "0123abcd", "shop") is None
+    assert short_ids.whole_id(db, kind, "0123abcd", Reach("shop")) is None

@@ -9,6 +9,7 @@ import pytest
 
 from fleet.ledger.records.access import namespaces
 from fleet.model.access.actor import FLEET
+from fleet.model.access.reach import Reach
 from fleet.model.access.rights import VIEWER
 from fleet.model.base.units import GIB
 from fleet.model.disks import Disk
@@ -125,7 +126,7 @@ def test_uefi_variables_become_part_of_the_snapshot(site: Outage, tenant: Tenant
     assert tenant.api.put(f"/snapshot-imports/{uuid}/variables", content=content).status_code == 204
     assert tenant.complete(uuid).json()["state"] == "ready"
 
-    with store_of(site).open(catalogue.find(site.db, uuid, "ci"), "variables") as stored:
+    with store_of(site).open(catalogue.find(site.db, uuid, Reach("ci")), "variables") as stored:
         assert stored.read() == content
 
 

@@ -5,6 +5,7 @@ import pytest
 from fleet.ledger.backup import offsite
 from fleet.ledger.records.control_plane import leases
 from fleet.model.access.actor import FLEET
+from fleet.model.access.reach import Reach
 from fleet.services.conditions import of_snapshots
 from fleet.services.disk_snapshots import remedies
 from fleet.services.disk_snapshots.verifier import Verifier
@@ -22,7 +23,7 @@ site = sites.site_on_emptied_ledger
 
 def test_advice_after_a_failed_restore_follows_what_is_known(site: Outage) -> None:
     def advice(namespace: str | None = None) -> str:
-        (failure,) = attention.read(site.db, namespace).requested_failures.items
+        (failure,) = attention.read(site.db, Reach.of(namespace)).requested_failures.items
         return failure.instead_of_retry
 
     def mentions_of(command: str) -> list[bool]:

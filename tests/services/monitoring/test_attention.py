@@ -14,6 +14,7 @@ from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.control_plane import summaries
 from fleet.ledger.records.snapshots import snapshot_schedules
 from fleet.model.access.actor import FLEET
+from fleet.model.access.reach import Reach
 from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.lifecycle import OperationKind
 from fleet.model.nodes.sample import SampleIn
@@ -126,7 +127,7 @@ def test_only_a_large_fleet_gets_stored_nodes_and_only_while_they_are_recent(db,
 
     with time_travel.still(db) as stored_at_us:
         node_troubles.store(db, lease)
-        assert attention.read(db, "shop").instances_on_missing_nodes.total == 1
+        assert attention.read(db, Reach("shop")).instances_on_missing_nodes.total == 1
         execute(db, "UPDATE nodes SET state = 'active'")
         assert attention.read(db, None) == found
     with time_travel.still(db, stored_at_us + 21 * 10**6):
@@ -241,7 +242,7 @@ def test_node_in_maintenance_is_missing_only_while_it_still_drains(db, node):
     for state, expected in {"draining": 1, "ready": 0, "returning": 0, "finished": 1}.items():
         execute(db, "UPDATE maintenance_nodes SET state = :state", state=state)
         assert attention.read(db, None).broken_nodes.total == expected, state
-        assert attention.read(db, "shop").instances_on_missing_nodes.total == expected, state
+        assert attention.read(db, Reach("shop")).instances_on_missing_nodes.total == expected, state
 
 
 def test_halted_guest_is_listed_until_it_is_dealt_with(db, node, lease):
@@ -254,7 +255,9 @@ def test_halted_guest_is_listed_until_it_is_dealt_with(db, node, lease):
 
     def listed(namespace):
         guest_troubles.store(db, lease)
-        return {one.uuid: (one.cause, one.detail) for one in attention.read(db, namespace).halted_guests.items}
+        return {
+            one.uuid: (one.cause, one.detail) for one in attention.read(db, Reach.of(namespace)).halted_guests.items
+        }
 
     panicked = changed("running", "panicked = 1")
     paused = changed("running", "pause_reason = 'io_error'")
@@ -299,7 +302,7 @@ def test_failure_goes_once_it_is_dealt_with(db, node):
 
     expected = {case for case in cases if case[-1]}
     for namespace in (None, "shop"):
-        assert {by_operation[uuid] for uuid in troubles.failures(db, namespace).uuids} == expected
+        assert {by_operation[uuid] for uuid in troubles.failures(db, Reach.of(namespace)).uuids} == expected
     found = attention.read(db, None)
     assert found.own_failures.total + found.requested_failures.total == len(expected)
 
@@ -317,7 +320,7 @@ def test_repeated_failure_is_one_case_and_too_many_are_admitted(db, node, monkey
 def test_what_only_the_reconciler_knows_is_unknown_without_it(db, node):
     counts = {"count": 2, "by_namespace": {"shop": 1}}
     db.unit(lambda conn: summaries.store(conn, summaries.Subject.BROKEN_CONSTRAINTS, counts))
-    assert (attention.read(db, None).broken_rules, attention.read(db, "shop").broken_rules) == (2, 1)
+    assert (attention.read(db, None).broken_rules, attention.read(db, Reach("shop")).broken_rules) == (2, 1)
 
     with time_travel.ago(db, -HOUR):
         found = attention.read(db, None)
@@ -328,7 +331,7 @@ def test_what_only_the_reconciler_knows_is_unknown_without_it(db, node):
 def test_use_above_a_quota_or_a_claim_is_shown_to_its_tenant_and_the_admin(db, node, lease):
     def seen_by(namespace):
         exceeded_limits.store(db, lease)
-        found = attention.read(db, namespace).exceeded_limits.items
+        found = attention.read(db, Reach.of(namespace)).exceeded_limits.items
         return [(one.namespace, one.kind, one.resource, one.used, one.limit) for one in found]
 
     guest(db, node)

@@ -11,6 +11,7 @@ from fleet.ledger.nodes import samples
 from fleet.ledger.records.access import expiries
 from fleet.ledger.records.access.expiries import Issued
 from fleet.model.access.actor import FLEET
+from fleet.model.access.reach import Reach
 from fleet.services.monitoring import attention, expiring, overview
 from tests.support.ledger import fleet_setup
 
@@ -43,7 +44,7 @@ def test_admin_sees_each_kind_with_its_command(db):
         ("authority", None, "rotate-secrets.yml"),
         ("certificate", "db", "site.yml"),
     ]
-    assert attention.read(db, "shop").expiring.total == 0
+    assert attention.read(db, Reach("shop")).expiring.total == 0
 
     samples.remove_node(db, "a", by=FLEET)
     expiries.record(db, {"db": Issued(in_days(730), in_days(7300))})

@@ -3,6 +3,7 @@
 import pytest
 
 from fleet.model.access.actor import FLEET
+from fleet.model.access.reach import Reach
 from fleet.services.monitoring import attention
 from fleet.services.monitoring.metrics import Gauges
 from fleet.services.tasks import maintenance, steps
@@ -21,7 +22,7 @@ def trouble_after(site: Outage, minutes: int) -> str | None:
     with time_travel.ago(site.db, -60 * minutes):
         found = attention.read(site.db, None).maintenance
         (gauge,) = [one for one in Gauges(site.db).collect() if one.name == "scheduler_maintenance_trouble"]
-        assert attention.read(site.db, "shop").maintenance is None
+        assert attention.read(site.db, Reach("shop")).maintenance is None
     assert [sample.labels["cause"] for sample in gauge.samples] == ([found.cause] if found else [])
     return found and f"{found.cause}: {found.why}"
 

@@ -4,6 +4,8 @@
 a list that walks from the newest row finds them last. `TENANT` owns every second row.
 """
 
+from collections.abc import Mapping
+
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.schema import metadata
 
@@ -81,14 +83,21 @@ TABLES = {
 
 
 def fill(db: Database) -> None:
+    for table, given in TABLES.items():
+        insert(db, table, given, ROWS)
+
+
+def insert(db: Database, table: str, given: Mapping[str, str], rows: int) -> None:
+    """`given` has SQL for some columns."""
+    values = {**_empty_values(table), **given}
+    columns = ", ".join(f"`{name}`" for name in values)
+    selected = ", ".join(values.values()).replace("%", "%%")
     with db.engine.connect() as conn:
-        for table, given in TABLES.items():
-            values = {**_empty_values(table), **given}
-            columns = ", ".join(f"`{name}`" for name in values)
-            selected = ", ".join(values.values()).replace("%", "%%")
-            conn.exec_driver_sql(f"INSERT INTO {table} ({columns}) SELECT {selected} FROM seq_1_to_{ROWS}", ())
+        for first in range(1, rows + 1, ROWS):  # a larger statement can outlast the connection's timeout
+            numbers = f"seq_{first}_to_{min(rows, first + ROWS - 1)}"
+            conn.exec_driver_sql(f"INSERT INTO {table} ({columns}) SELECT {selected} FROM {numbers}", ())
             conn.commit()
-            conn.exec_driver_sql(f"ANALYZE TABLE {table}")
+        conn.exec_driver_sql(f"ANALYZE TABLE {table}")
 
 
 def _empty_values(table: str) -> dict[str, str]:

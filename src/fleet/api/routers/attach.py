@@ -13,7 +13,7 @@ from fastapi.security.utils import get_authorization_scheme_param
 from fleet.api import problems
 from fleet.api.access import needs
 from fleet.api.console_relay import ConsoleRelay, ScreenPauses
-from fleet.api.dependencies import authenticate, client_address, resolve_instance, uuid_or_name
+from fleet.api.dependencies import authenticate, client_address, keeps_access, resolve_instance, uuid_or_name
 from fleet.api.metrics import PROBLEMS
 from fleet.api.routers.instances import visible_instance
 from fleet.api.throttles import AttachedConsoles, ConsoleThreads, OpeningPace
@@ -98,12 +98,12 @@ async def _serve(websocket: WebSocket, reference: str, kind: SessionKind, subpro
         pace.count(caller.namespace)
         # Tenants read their instances' events, so the address of an admin is only logged.
         _log.info("console.client", session=attachment.session, address=client_address(websocket))
-        key_is_valid = partial(state.authenticator.key_is_valid, token)
+        has_access = partial(keeps_access, websocket, caller, token, instance.uuid)
         pauses = ScreenPauses(
             after_input=partial(state.screen_input_rates.spend, caller.namespace),
             after_output=partial(state.screen_output_rates.spend, caller.namespace),
         )
-        relay = ConsoleRelay(websocket, attachment.channel, key_is_valid, pauses if is_screen else None)
+        relay = ConsoleRelay(websocket, attachment.channel, has_access, pauses if is_screen else None)
         ending = await relay.run(subprotocol)
         await run_sync(detach, ctx, attachment, ending)
 

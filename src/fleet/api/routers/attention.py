@@ -7,6 +7,7 @@ from fleet.api.access import needs
 from fleet.api.dependencies import CallerDep, ContextDep
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp
+from fleet.api.tag_view import TagView
 from fleet.ledger.records.control_plane import leases, reconcilers
 from fleet.model.access.permissions import Permission
 from fleet.model.conditions.condition import ObjectType, Severity
@@ -39,10 +40,10 @@ class AttentionAnswer(ResponseModel):
 def show_attention(request: Request, ctx: ContextDep, caller: CallerDep) -> AttentionAnswer:
     """Show what needs attention: all conditions. A tenant sees its own."""
     served = expiring.of_api(ctx.settings.node_name, request.app.state.certificate_expiry())
-    troubles = attention.read(ctx.database, caller.scope, served)
-    is_admin = caller.scope is None
+    troubles = attention.read(ctx.database, caller.reach, served)
+    is_admin = caller.reach is None
     # A stall ends the reconciler's lease. Only then is it worth waiting for the answer of each server.
     may_be_stalled = is_admin and leases.holder_of(ctx.database, reconcilers.LEASE_NAME) is None
     stalls = of_servers.find_stalls(ctx.database) if may_be_stalled else []
     conditions = listing.current(ctx.database, troubles, is_admin=is_admin, unstored=stalls)
-    return AttentionAnswer.of(troubles, conditions=conditions)
+    return AttentionAnswer.of(troubles, conditions=list(map(TagView.of(ctx.database, caller).condition, conditions)))

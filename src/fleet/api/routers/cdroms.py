@@ -39,7 +39,7 @@ def insert(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, drive: DriveP
 
     A running guest without drives gets them at its next start. The operation then ends with the step `next_start`.
     """
-    accepted = change_cdrom(ctx, uuid, caller.scope, drive, body.image, expected=body.expected, by=caller.by)
+    accepted = change_cdrom(ctx, uuid, caller.home, drive, body.image, expected=body.expected, by=caller.by)
     return accepted_response(accepted)
 
 
@@ -53,4 +53,4 @@ def eject(
 
     `expected` may have the drive's `image`.
     """
-    return accepted_response(change_cdrom(ctx, uuid, caller.scope, drive, None, expected=body.expected, by=caller.by))
+    return accepted_response(change_cdrom(ctx, uuid, caller.home, drive, None, expected=body.expected, by=caller.by))

@@ -41,7 +41,7 @@ class DecisionLine(ResponseModel):
 
 
 def _visible(ctx: Context, caller: Caller, uuid: IdPath) -> DecisionRow:
-    return decisions.get(ctx, resolve_id(ctx, "decision", uuid, caller.scope), caller.scope)
+    return decisions.get(ctx, resolve_id(ctx, "decision", uuid, caller.reach), caller.scope)
 
 
 @router.get("", operation_id="decision_list")

@@ -32,10 +32,12 @@ from fleet.api.routers.instances import refusal_response, sees_nodes
 from fleet.api.routing import make_router
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, source
 from fleet.api.snapshot_streams import BINARY, FILE_CONTENT, FileId, RangeCount, RangeOffset, streamed
+from fleet.api.tag_view import TagView
 from fleet.disk_stream import increment_mark
 from fleet.ledger.records.instance_queries import identities
 from fleet.ledger.records.snapshots import disk_snapshots, snapshot_holds
 from fleet.model.access.permissions import Permission
+from fleet.model.access.reach import Reach
 from fleet.model.body_problems import StrictModel
 from fleet.model.data_disks import DATA_DISKS_MAX, NAME_PATTERN
 from fleet.model.disks import ROOT
@@ -190,10 +192,13 @@ def answer_of(
     )
 
 
-def _describer(ctx: Context, snapshots: Sequence[DiskSnapshot]) -> partial[SnapshotAnswer]:
+def _describer(ctx: Context, caller: Caller, snapshots: Sequence[DiskSnapshot]) -> partial[SnapshotAnswer]:
     """Return `answer_of` for these snapshots, with what other tables say about them."""
     held_uuids = snapshot_holds.held_among(ctx.database, [snapshot.uuid for snapshot in snapshots])
     living_uuids = identities.living_among(ctx.database, {snapshot.instance_uuid for snapshot in snapshots})
+    successors = {living for uuid, living in living_uuids.items() if living != uuid}
+    hidden = successors - TagView.of(ctx.database, caller).reached(successors)
+    living_uuids = {uuid: living for uuid, living in living_uuids.items() if living not in hidden}
     return partial(answer_of, held_uuids=held_uuids, living_uuids=living_uuids)
 
 
@@ -209,14 +214,10 @@ async def tidy_periodically(ctx: Context) -> None:
         await asyncio.sleep(ANNOUNCE_SECONDS)
 
 
-def _scope(ctx: Context, caller: Caller, namespace: str | None) -> str | None:
-    return caller.scope if namespace is None else namespaces.get(ctx.database, caller, namespace).name
-
-
 def find_snapshot(ctx: Context, caller: Caller, reference: str, namespace: str | None) -> DiskSnapshot:
     db = ctx.database
-    scope = _scope(ctx, caller, namespace)
-    if scope is None and disk_snapshots.get(db, reference) is None:
+    reach = namespaces.reach_in(db, caller, namespace)
+    if reach is None and disk_snapshots.get(db, reference) is None:
         named = matches(
             "snapshot",
             None,
@@ -224,24 +225,24 @@ def find_snapshot(ctx: Context, caller: Caller, reference: str, namespace: str |
         )
         if len(named) == 1:
             return named[0]
-    return catalogue.find(db, reference, scope)
+    return catalogue.find(db, reference, reach)
 
 
 def _with_predecessors(ctx: Context, uuid: str) -> list[str]:
     return [uuid, *identities.predecessors(ctx.database, uuid)]
 
 
-def _instances_meant(ctx: Context, caller: Caller, reference: UUID | str, scope: str | None) -> list[str]:
+def _instances_meant(ctx: Context, caller: Caller, reference: UUID | str, reach: Reach | None) -> list[str]:
     """A name also means the deleted instances that had it: a new one often takes the name of the one it replaces."""
     if isinstance(reference, UUID):
-        return _with_predecessors(ctx, str(reference))
-    if scope is None:
+        return _with_predecessors(ctx, resolve_instance(ctx, caller, reference))
+    if reach is None:
         with suppress(NoSuch):
-            return _instances_meant(ctx, caller, reference, caller.namespace)
+            return _instances_meant(ctx, caller, reference, Reach(caller.namespace))
         return [resolve_instance(ctx, caller, reference)]  # its refusal names the tenants that have this name
-    deleted = disk_snapshots.deleted_instances(ctx.database, scope, reference)
+    deleted = disk_snapshots.deleted_instances(ctx.database, reach, reference)
     try:
-        return [*_with_predecessors(ctx, resolve_instance(ctx, caller, reference, scope)), *deleted]
+        return [*_with_predecessors(ctx, resolve_instance(ctx, caller, reference, reach.namespace)), *deleted]
     except NoSuch:
         if not deleted:
             raise
@@ -262,7 +263,7 @@ async def take(
     body: SnapshotBody = UNNAMED,
 ) -> SnapshotAccepted:
     """Copy an instance's disks to the control plane. The guest keeps running. The body is optional."""
-    request = partial(take_snapshot, ctx, uuid, caller.scope, body.name, key, by=caller.by)
+    request = partial(take_snapshot, ctx, uuid, caller.home, body.name, key, tag=caller.rights.tag, by=caller.by)
     accepted = await run_sync(request, limiter=_requests)
     response.headers["Location"] = f"/operations/{accepted.operation_id}"
     return SnapshotAccepted.of(accepted)
@@ -301,10 +302,12 @@ def list_snapshots(
     A recreated `instance` has those of its predecessors too. A name also selects the deleted instances that had it.
     """
     db = ctx.database
-    scope = _scope(ctx, caller, query.namespace)
-    instances = None if query.instance is None else _instances_meant(ctx, caller, query.instance, scope)
-    found = disk_snapshots.listing(db, scope, query.limit + 1, instances=instances, before=query.position())
-    return query.page(found, _describer(ctx, found), lambda snapshot: f"{snapshot.created_at_us}.{snapshot.uuid}")
+    reach = namespaces.reach_in(db, caller, query.namespace)
+    instances = None if query.instance is None else _instances_meant(ctx, caller, query.instance, reach)
+    found = disk_snapshots.listing(db, reach, query.limit + 1, instances=instances, before=query.position())
+    return query.page(
+        found, _describer(ctx, caller, found), lambda snapshot: f"{snapshot.created_at_us}.{snapshot.uuid}"
+    )
 
 
 @router.get("/snapshots/{snapshot}", operation_id="snapshot_show", responses=errors(404, 409))
@@ -314,7 +317,7 @@ def show_snapshot(
 ) -> SnapshotAnswer:
     """Show a snapshot."""
     found = find_snapshot(ctx, caller, snapshot, namespace)
-    describe = _describer(ctx, [found])
+    describe = _describer(ctx, caller, [found])
     return describe(found, verification.damaged_files(ctx.database, found))
 
 

@@ -8,9 +8,11 @@ from pydantic import BeforeValidator, Field, computed_field
 
 from fleet.api.paging import NUMBER, POSITION, Page, Paging
 from fleet.api.schemas import ResponseModel, Timestamp, source
+from fleet.api.tag_view import TagView
 from fleet.ledger.records import events
 from fleet.ledger.records.events import EventFilter
 from fleet.sentences.events import is_routine, sentence_of
+from fleet.services.access.caller import Caller
 from fleet.services.base.context import Context
 from fleet.services.explaining import node_timeline, timeline
 
@@ -89,7 +91,8 @@ class EventSearch(Paging):
         )
         return Page(items=[model.of(event) for event in found.events], next_cursor=found.next_cursor)
 
-    def instance_timeline(self, ctx: Context, uuid: str, *, stages: bool) -> Page[TimelineAnswer]:
+    def instance_timeline(self, ctx: Context, caller: Caller, uuid: str, *, stages: bool) -> Page[TimelineAnswer]:
+        """A caller with a tag gets no stages, because they name and count the neighbours."""
         cursor = self.match(rf"{NUMBER}(?:\.(\d{{1,6}}))?")
         after = (int(cursor[1]), int(cursor[2] or 0)) if cursor else None
         found = timeline.of_instance(
@@ -99,7 +102,8 @@ class EventSearch(Paging):
             newest_first=self.newest_first,
             after=after,
             wanted=self.filter(),
-            stages=stages,
+            stages=stages and caller.rights.tag is None,
+            shown=TagView.of(ctx.database, caller).event,
         )
         items = [TimelineAnswer.of(item.event, id=item.row, part=item.part, at=item.at_us) for item in found.events]
         return Page(items=items, next_cursor=found.next_position)

@@ -103,7 +103,7 @@ async def top(
             raise nodes.no_such(db, node)
         max_age_seconds = ctx.configuration().node_metrics_max_age_seconds
         uuids = {str(one) for one in uuid or ()}
-        guests = loads.of_guests(db, max_age_seconds, node=node, namespace=caller.scope, uuids=uuids)
+        guests = loads.of_guests(db, max_age_seconds, node=node, reach=caller.reach, uuids=uuids)
         found = guest_load.top(guests, limit)
 
         def shown(guest: loads.LoadedGuest) -> TopGuestAnswer:

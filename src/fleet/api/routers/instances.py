@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, Unpack
 
 from anyio import sleep
 from anyio.to_thread import run_sync
@@ -35,10 +35,11 @@ from fleet.api.routers.events import EventQuery, TimelineAnswer
 from fleet.api.routers.rebalance import room_answer
 from fleet.api.routing import make_router
 from fleet.api.schemas import json_response
+from fleet.api.tag_view import TagView
 from fleet.api.throttles import ConsoleThreads, CpuThrottle
 from fleet.ledger.networks import unknown_guests
 from fleet.ledger.records import instances
-from fleet.ledger.records.instance_queries.instance_search import Position
+from fleet.ledger.records.instance_queries.instance_search import InstanceFilters, Position
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.snapshots import unsaved_guests
 from fleet.ledger.records.task_state import tasks
@@ -98,9 +99,29 @@ OPERATION: Final[dict[str, Any]] = {
 
 def visible_instance(ctx: Context, caller: Caller, uuid: str) -> InstanceView:
     found = instances.get(ctx.database, uuid)
-    if found is None or not caller.sees(found.namespace):
+    reach = caller.reach
+    if found is None or not (reach is None or reach.covers(found.namespace, found.tags)):
         raise NoSuch("instance")
-    return found
+    return TagView.of(ctx.database, caller).instances([found])[0]
+
+
+def visible_page(
+    ctx: Context,
+    caller: Caller,
+    limit: int,
+    after: Position | None = None,
+    namespace: str | None = None,
+    **filters: Unpack[InstanceFilters],
+) -> tuple[list[InstanceView], Position | None]:
+    db = ctx.database
+    views, last = instances.page(db, namespaces.reach_in(db, caller, namespace), limit, after, **filters)
+    return TagView.of(db, caller).instances(views), last
+
+
+def require_timeline(ctx: Context, caller: Caller, uuid: str) -> None:
+    """A refused create has a timeline, but no instance, and so no tag."""
+    if caller.rights.tag is not None or refused_create(ctx.database, uuid, caller.scope) is None:
+        visible_instance(ctx, caller, uuid)
 
 
 def require_right_to_identity(caller: Caller, body: InstanceRequest) -> None:
@@ -244,10 +265,8 @@ def list_instances(
     ctx: ContextDep, caller: CallerDep, query: Annotated[InstanceSearch, Query()]
 ) -> Page[InstanceAnswer]:
     """List instances, newest first. Deleted instances appear only with `state=deleted`."""
-    db = ctx.database
-    scope = caller.scope if query.namespace is None else namespaces.get(db, caller, query.namespace).name
     after = Position(*position) if (position := query.position()) else None
-    views, last = instances.page(db, scope, query.limit, after, **query.filters())
+    views, last = visible_page(ctx, caller, query.limit, after, query.namespace, **query.filters())
     cursor = None if last is None else f"{last.at_us}.{last.uuid}"
     return Page(items=_answers(ctx, caller, views), next_cursor=cursor)
 
@@ -301,9 +320,8 @@ def instance_events(
 
     With `stages=false`, a placement is one event, and `GET /decisions/{uuid}/events` has its stages.
     """
-    if refused_create(ctx.database, uuid, caller.scope) is None:
-        visible_instance(ctx, caller, uuid)
-    return search.instance_timeline(ctx, uuid, stages=stages)
+    require_timeline(ctx, caller, uuid)
+    return search.instance_timeline(ctx, caller, uuid, stages=stages)
 
 
 @router.get("/{uuid}/why", operation_id="instance_why", response_model=WhyAnswer, responses=errors(404))
@@ -327,7 +345,7 @@ def start(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: StartBod
     from_cdrom = body.boot == "cdrom"
     return accepted_response(
         change_power(
-            ctx, uuid, caller.scope, OperationKind.START, from_cdrom=from_cdrom, new_tpm=body.new_tpm, by=caller.by
+            ctx, uuid, caller.home, OperationKind.START, from_cdrom=from_cdrom, new_tpm=body.new_tpm, by=caller.by
         )
     )
 
@@ -340,7 +358,7 @@ def stop(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: StopBody 
     stopping = change_power(
         ctx,
         uuid,
-        caller.scope,
+        caller.home,
         OperationKind.STOP,
         force=body.force,
         shutdown_seconds=body.shutdown_seconds,
@@ -354,7 +372,7 @@ def stop(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: StopBody 
 @takes_dry_run
 def reboot(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: RebootBody = SOFT) -> Response:
     """Restart the guest. A stopped instance is refused. The body is optional."""
-    return accepted_response(change_power(ctx, uuid, caller.scope, OperationKind.REBOOT, force=body.hard, by=caller.by))
+    return accepted_response(change_power(ctx, uuid, caller.home, OperationKind.REBOOT, force=body.hard, by=caller.by))
 
 
 @router.post(

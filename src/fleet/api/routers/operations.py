@@ -12,6 +12,7 @@ from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp
+from fleet.api.tag_view import TagView
 from fleet.ledger.records import instances, operations
 from fleet.model.access.permissions import Permission
 from fleet.model.body_problems import StrictModel
@@ -73,10 +74,15 @@ def _answer(ctx: Context, operation: OperationView) -> OperationAnswer:
 
 
 def _visible(ctx: Context, caller: Caller, uuid: IdPath) -> OperationView:
-    found = operations.get(ctx.database, resolve_id(ctx, "operation", uuid, caller.scope))
-    if found is None or not (found.node == caller.node if caller.node else caller.sees(found.namespace)):
+    db = ctx.database
+    found = operations.get(db, resolve_id(ctx, "operation", uuid, caller.reach))
+    if found is None:
         raise NoSuch("operation")
-    return found
+    is_visible = found.node == caller.node if caller.node else caller.sees(found.namespace)
+    tag_view = TagView.of(db, caller)
+    if not is_visible or not tag_view.reached([found.uuid]):
+        raise NoSuch("operation")
+    return tag_view.operation(found)
 
 
 @router.get("", operation_id="operation_list")
@@ -95,7 +101,7 @@ def list_operations(
     found = operations.listing(
         ctx.database,
         paging.limit + 1,
-        namespace=None if caller.node else caller.scope,
+        reach=None if caller.node else caller.reach,
         state=state,
         instance=instance,
         node=caller.node or node,
@@ -103,7 +109,7 @@ def list_operations(
     )
     names = instances.names_by_uuid(ctx.database, {view.instance_uuid for view in found})
     return paging.page(
-        found,
+        list(map(TagView.of(ctx.database, caller).operation, found)),
         lambda view: OperationAnswer.of(view, instance_name=names.get(view.instance_uuid)),
         lambda view: f"{view.created_at}.{view.uuid}",
     )

@@ -13,7 +13,7 @@ from pydantic import Field
 from starlette.responses import Response
 
 from fleet.api.access import needs
-from fleet.api.dependencies import CallerDep, ContextDep, InstancePath
+from fleet.api.dependencies import CallerDep, ContextDep, InstancePath, keeps_access
 from fleet.api.overload import release_place
 from fleet.api.problems import errors
 from fleet.api.routers.instances import visible_instance
@@ -26,6 +26,7 @@ from fleet.model.console import keyboard
 from fleet.model.console.keyboard import KeyPress
 from fleet.model.errors import DatabaseUnavailable, Forbidden
 from fleet.services.access.authentication import CACHE_SECONDS
+from fleet.services.access.caller import Caller
 from fleet.services.operations.node.keys import Typing
 from fleet.services.operations.node.screenshot import take_screenshot
 
@@ -33,7 +34,7 @@ PNG: Final = "image/png"
 # Generators of clients know no image types, so the picture is offered as plain bytes too.
 PICTURE_CONTENT: Final = {kind: {"schema": {"type": "string", "format": "binary"}} for kind in (PNG, BINARY)}
 HEADS_MAX: Final = 64
-KEY_ENDED: Final = "the key was revoked or has expired"
+KEY_ENDED: Final = "the key was revoked or has expired, or the guest has lost its tag"
 PICTURE_HEADERS: Final = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
 
 router = make_router("instances", "/instances")
@@ -81,7 +82,7 @@ async def screenshot(
             view = await run_sync(visible_instance, ctx, caller, uuid)
         take = partial(take_screenshot, ctx, caller, view, head)
         picture = await limits.threads.run(caller.namespace, view.node, take)
-    if not await run_sync(_key_check(request)):  # the request may have waited for its turn
+    if not await run_sync(_access_check(request, caller, uuid)):  # the request may have waited for its turn
         raise Forbidden(KEY_ENDED)
     media_type = BINARY if request.headers.get("accept") == BINARY else PNG
     return Response(picture, media_type=media_type, headers=PICTURE_HEADERS)
@@ -105,15 +106,20 @@ async def keys(request: Request, ctx: ContextDep, caller: CallerDep, uuid: Insta
         typing = await limits.threads.run(caller.namespace, view.node, begin)
         thread = CapacityLimiter(1)  # a long text must not hold one of the common threads
         try:
-            await _press_all(request, typing, presses, thread)
+            await _press_all(request, typing, presses, thread, _access_check(request, caller, uuid))
         finally:
             with CancelScope(shield=True):
                 await run_sync(typing.close, limiter=thread)
 
 
-async def _press_all(request: Request, typing: Typing, presses: Sequence[KeyPress], thread: CapacityLimiter) -> None:
+async def _press_all(
+    request: Request,
+    typing: Typing,
+    presses: Sequence[KeyPress],
+    thread: CapacityLimiter,
+    has_access: Callable[[], bool],
+) -> None:
     """As on a console, no key is pressed once a revocation has answered."""
-    key_is_valid = _key_check(request)
     checked_until = 0.0
     for press in presses:
         if await request.is_disconnected():
@@ -121,7 +127,7 @@ async def _press_all(request: Request, typing: Typing, presses: Sequence[KeyPres
         if time.monotonic() >= checked_until:
             checked_until = time.monotonic() + CACHE_SECONDS
             try:
-                is_valid = await run_sync(key_is_valid, limiter=thread)
+                is_valid = await run_sync(has_access, limiter=thread)
             except DatabaseUnavailable as error:
                 raise typing.interrupted("the key cannot be checked, because the database does not answer") from error
             if not is_valid:
@@ -129,6 +135,6 @@ async def _press_all(request: Request, typing: Typing, presses: Sequence[KeyPres
         await run_sync(typing.press, press, limiter=thread)
 
 
-def _key_check(request: Request) -> Callable[[], bool]:
+def _access_check(request: Request, caller: Caller, uuid: str) -> Callable[[], bool]:
     _, token = get_authorization_scheme_param(request.headers.get("authorization"))
-    return partial(request.app.state.authenticator.key_is_valid, token)
+    return partial(keeps_access, request, caller, token, uuid)

@@ -110,7 +110,7 @@ def _missing(scope: str, problem: str) -> NotFound:
 def list_policies(ctx: ContextDep, caller: CallerDep, query: PagingQuery) -> Page[SnapshotPolicyAnswer]:
     """List the snapshot policies, the cluster's first. A tenant sees that and its own."""
     after = CLUSTER if query.cursor == CLUSTER else query.last_name()
-    found = snapshot_policies.listing(ctx.database, caller.scope, query.limit + 1, after)
+    found = snapshot_policies.listing(ctx.database, caller.home, query.limit + 1, after)
     now = now_us(ctx.database)
     return query.page(found, lambda policy: _answer(policy, now), lambda policy: policy.scope)
 
@@ -168,10 +168,10 @@ def list_coverage(
 ) -> Page[GuestCoverageAnswer]:
     """List each guest with its last good snapshot: the uncovered first, then those that have been unsaved longest."""
     db = ctx.database
-    namespace = caller.scope if query.namespace is None else namespaces.get(db, caller, query.namespace).name
+    reach = namespaces.reach_in(db, caller, query.namespace)
     skipped = query.number() or 0
     uuids = [str(uuid) for uuid in query.uuid] or None
-    guests = coverage.listing(db, namespace, query.limit + 1, skipped, uuids=uuids)
+    guests = coverage.listing(db, reach, query.limit + 1, skipped, uuids=uuids)
     last_good = disk_snapshots.last_good(db, [guest.uuid for guest in guests])
     return query.page(
         guests,

@@ -75,7 +75,7 @@ def _all_deletable(ctx: Context, caller: Caller, namespace: str | None) -> list[
     if caller.may(Permission.MANAGE_CLUSTER) and namespace is None:
         raise invalid("namespace", "the admin must name the namespace whose instances are deleted")
     uuids: list[str] = []
-    for views in pages(ctx, namespaces.target(ctx.database, caller, namespace)):
+    for views in pages(ctx, caller, namespace=namespaces.target(ctx.database, caller, namespace)):
         _require_deletable(ctx, views)
         uuids += [view.uuid for view in views]
         if len(uuids) > AT_ONCE_MAX:

@@ -39,7 +39,7 @@ LAST_LINES: Final = ConsoleOptions()
 
 async def _change_power(ctx: Context, caller: Caller, uuid: str, kind: OperationKind, *, force: bool) -> Response:
     """Answer when the node has done it. The client does not wait by itself, and its next call expects the result."""
-    accepted = await run_sync(partial(change_power, ctx, uuid, caller.scope, kind, force=force, by=caller.by))
+    accepted = await run_sync(partial(change_power, ctx, uuid, caller.home, kind, force=force, by=caller.by))
     if accepted.operation_id is None or await wait_for(ctx.database, [accepted.operation_id]):
         return json_response(None)
     command = f"fleet operation show {accepted.operation_id}"
@@ -69,7 +69,7 @@ async def reboot_hard(ctx: ContextDep, caller: CallerDep, uuid: InstancePath) ->
 @needs(Permission.CHANGE_POWER)
 def reboot_soft(ctx: ContextDep, caller: CallerDep, uuid: InstancePath) -> Response:
     """This does not wait, because the guest decides how long it takes."""
-    change_power(ctx, uuid, caller.scope, OperationKind.REBOOT, by=caller.by)
+    change_power(ctx, uuid, caller.home, OperationKind.REBOOT, by=caller.by)
     return json_response(None)
 
 

@@ -16,14 +16,13 @@ from fleet.api.dependencies import (
     RetryKeyDep,
     resolve_instance,
 )
-from fleet.api.routers.instances import refusal_response, sees_nodes, visible_instance
+from fleet.api.routers.instances import refusal_response, require_timeline, sees_nodes, visible_instance, visible_page
 from fleet.api.routing import make_router
 from fleet.api.schemas import NO_STORE, json_response
 from fleet.api.shakenfist import PREFIX, instance_view
 from fleet.api.shakenfist.events import NEWEST, EventOptions, events_response
 from fleet.api.shakenfist.instance_request import CreateBody
 from fleet.api.shakenfist.lists import PAGE, whole_list
-from fleet.ledger.records import instances
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.queue import copies
 from fleet.ledger.records.requests import shakenfist_requests
@@ -36,7 +35,6 @@ from fleet.model.request import Name
 from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
-from fleet.services.explaining.timeline import refused_create
 from fleet.services.operations.creation.create import create_instance
 from fleet.services.operations.creation.new_instance import image_of
 from fleet.services.scheduling import misspellings
@@ -87,12 +85,14 @@ def instance_response(ctx: Context, caller: Caller, view: InstanceView, **furthe
     return json_response(instance_view.with_defaults(document) | further, headers=NO_STORE)
 
 
-def pages(ctx: Context, namespace: str | None, state: str | None = None) -> Iterator[list[InstanceView]]:
+def pages(
+    ctx: Context, caller: Caller, *, namespace: str | None = None, state: str | None = None
+) -> Iterator[list[InstanceView]]:
     """The consumer limits their number."""
-    views, cursor = instances.page(ctx.database, namespace, PAGE, state=state)
+    views, cursor = visible_page(ctx, caller, PAGE, None, namespace, state=state)
     yield views
     while cursor is not None:
-        views, cursor = instances.page(ctx.database, namespace, PAGE, cursor, state=state)
+        views, cursor = visible_page(ctx, caller, PAGE, cursor, namespace, state=state)
         yield views
 
 
@@ -119,7 +119,7 @@ async def list_instances(request: Request, ctx: ContextDep, caller: CallerDep, o
     def read() -> Iterator[dict[str, Any]]:
         listed: set[str] = set()  # one that is deleted meanwhile is in both lists
         for state in (None, InstanceState.DELETED) if options.all else (None,):
-            for views in pages(ctx, caller.scope, state):
+            for views in pages(ctx, caller, state=state):
                 yield from _documents(ctx, caller, [view for view in views if view.uuid not in listed])
                 listed.update(view.uuid for view in views)
 
@@ -145,9 +145,8 @@ def list_interfaces(ctx: ContextDep, caller: CallerDep, uuid: InstancePath) -> R
 @router.get("/instances/{uuid}/events")
 @needs(Permission.READ_GUESTS)
 def list_events(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, options: EventOptions = NEWEST) -> Response:
-    if refused_create(ctx.database, uuid, caller.scope) is None:
-        visible_instance(ctx, caller, uuid)
+    require_timeline(ctx, caller, uuid)
     hide_nodes = not sees_nodes(ctx, caller)
     return events_response(
-        lambda search: search.instance_timeline(ctx, uuid, stages=True), options, hide_nodes=hide_nodes
+        lambda search: search.instance_timeline(ctx, caller, uuid, stages=True), options, hide_nodes=hide_nodes
     )

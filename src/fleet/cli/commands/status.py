@@ -10,6 +10,7 @@ from fleet.cli.monitoring import condition_text
 from fleet.cli.outcome import REFUSED, CliRefusal
 from fleet.cli.printing.output import Output, note, warn
 from fleet.cli.session import CliContext
+from fleet.client import Forbidden
 
 LABELS: Final = {"redis": "Redis", "api": "API"}
 CONDITION_COLUMNS: Final = (
@@ -31,12 +32,16 @@ def status(
         bool, Option("--conditions", help="List all conditions and no check, also with --csv and --simple")
     ] = False,
 ) -> None:
-    """Show what needs attention, and whether the fleet could lose any one host now. Admin only.
+    """Show what needs attention, and whether the fleet could lose any one host now.
 
-    Exit 1 if it could not. The conditions do not change the exit code.
+    Exit 1 if it could not. The conditions do not change the exit code. Only the admin gets the checks.
     """
-    answer = _ask(cli)
     output = cli.output
+    try:
+        answer = _ask(cli)
+    except Forbidden:
+        _show_own_conditions(output, cli.api.get("/attention"), only_conditions=only_conditions)
+        return
     if only_conditions:
         _list_conditions(output, answer)
     elif output.is_json:
@@ -63,6 +68,15 @@ def _ask(cli: CliContext) -> Any:
 
     cli.api.sleep = pause_before_retry
     return cli.api.get("/status")
+
+
+def _show_own_conditions(output: Output, attention: Mapping[str, Any], *, only_conditions: bool) -> None:
+    if only_conditions or not output.is_json:
+        _list_conditions(output, attention)
+    else:
+        output.json(attention)
+    if not only_conditions:
+        note("only the admin can check whether the fleet could lose a host")
 
 
 def _row(check: Mapping[str, Any]) -> dict[str, Any]:

@@ -5,7 +5,7 @@ from typing import Final
 
 from fleet.cli.printing.output import note
 from fleet.cli.session import CliContext
-from fleet.client import ClientError, NotFound
+from fleet.client import ClientError, Forbidden, NotFound
 from fleet.client.routes import segment
 from fleet.model.spelling import did_you_mean, nearest
 from fleet.names import SYSTEM
@@ -19,8 +19,9 @@ def note_unknown_node(cli: CliContext, node: str | None) -> None:
         return
     try:
         if cli.namespace == SYSTEM:
-            cli.api.get(f"/nodes/{segment(node)}")
-            return
+            with suppress(Forbidden):  # an operator, or a key with a tag
+                cli.api.get(f"/nodes/{segment(node)}")
+                return
         # A tenant cannot look nodes up, and knows only those of its own instances.
         instances = cli.api.get_all("/instances", limit=OWN_INSTANCES_MAX)
         own = {instance["node"] for instance in instances if instance["node"]}

@@ -9,6 +9,7 @@ from fleet.cli.printing.output import Output, note
 from fleet.cli.printing.question import confirm_loss
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import instances, short_ids
+from fleet.model.access.reach import Reach
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.storage.disk_actions import DiskAction
 from fleet.names import qualified
@@ -25,7 +26,7 @@ COLUMNS: Final = ("instance", "node", "state", "starts", "snapshot", "disks")
 def uuid_of(db: Database, reference: str) -> str:
     """`reference` is a uuid, a short id, `NAMESPACE/NAME`, or a name in any namespace."""
     namespace, _, name = reference.rpartition("/")
-    found = instances.listing(db, namespace or None, NAMESAKES_MAX, name=name)
+    found = instances.listing(db, Reach.of(namespace or None), NAMESAKES_MAX, name=name)
     if not found:
         uuid = reference if _is_uuid(reference) else short_ids.whole_id(db, "instance", reference)
         found = instances.listing(db, None, 1, uuids=[uuid]) if uuid else []

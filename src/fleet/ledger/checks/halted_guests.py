@@ -7,14 +7,17 @@ from typing import Literal
 from fleet.ledger.capacity.charges import holdings_of
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, each
+from fleet.ledger.records import reached
+from fleet.model.access.reach import Reach
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.nodes.sample import STORAGE_OFFLINE, storage_problem
 from fleet.model.storage.storage_pools import METRIC, pool_of, pools_in
 
 HaltCause = Literal["panicked", "paused", "failed", "pool_offline", "pool_full"]
 
+_WITHIN_REACH = reached.within("i.namespace", "i.uuid")
 # No index has `panicked` or `error`, so this reads each instance that has a guest.
-HALTED = Sql("""
+HALTED = Sql(f"""
     SELECT i.uuid, i.name, i.namespace,
         CASE WHEN i.state = 'stopped' THEN 'failed' WHEN i.pause_reason IS NULL THEN 'panicked' ELSE 'paused' END
             AS cause,
@@ -25,6 +28,7 @@ HALTED = Sql("""
         AND NOT EXISTS (SELECT 1 FROM operations o FORCE INDEX (ix_operations_instance_uuid)
             WHERE o.instance_uuid = i.uuid AND o.state IN ('pending', 'running')
                 AND o.kind IN ('start', 'stop', 'reboot', 'rescue'))
+        {_WITHIN_REACH}
     ORDER BY i.updated_at DESC, i.uuid
 """)
 # The last sample of a missing node says nothing about the present.
@@ -32,10 +36,10 @@ POOL_STATES = Sql(f"""
     SELECT n.id, JSON_OBJECT({each("'#', JSON_EXTRACT(m.metrics, '$.#')", (METRIC, STORAGE_OFFLINE))}) AS metrics
     FROM nodes n JOIN node_metrics m ON m.node_id = n.id WHERE n.state IN ('active', 'error')
 """)
-RUNNING = Sql("""
+RUNNING = Sql(f"""
     SELECT i.uuid, i.name, i.namespace, c.node_id, c.disk_gb, c.holdings
     FROM charges c JOIN instances i ON i.uuid = c.instance_uuid
-    WHERE c.node_id IN :nodes AND c.role = 'primary' AND i.state = 'running' ORDER BY i.name, i.uuid
+    WHERE c.node_id IN :nodes AND c.role = 'primary' AND i.state = 'running' {_WITHIN_REACH} ORDER BY i.name, i.uuid
 """)
 
 
@@ -48,21 +52,21 @@ class HaltedGuest:
     detail: str | None
 
 
-def listing(db: Database) -> list[HaltedGuest]:
+def listing(db: Database, reach: Reach | None = None) -> list[HaltedGuest]:
     """Return the halted guests, the latest first, and then the waiting guests.
 
     A halted guest whose start, stop or reboot is under way is being dealt with.
     """
-    halted = HALTED.load(HaltedGuest, db)
+    halted = HALTED.load(HaltedGuest, db, **reached.values_of(reach))
     listed = {guest.uuid for guest in halted}
-    return [*halted, *(guest for guest in _waiting(db) if guest.uuid not in listed)]
+    return [*halted, *(guest for guest in _waiting(db, reach) if guest.uuid not in listed)]
 
 
-def _waiting(db: Database) -> list[HaltedGuest]:
+def _waiting(db: Database, reach: Reach | None) -> list[HaltedGuest]:
     """libvirt calls a guest running while its I/O blocks, so only its node's sample shows the wait."""
     troubled = _troubled_pools(db)
     guests = []
-    for row in RUNNING.all(db, nodes=list(troubled)) if troubled else ():
+    for row in RUNNING.all(db, nodes=list(troubled), **reached.values_of(reach)) if troubled else ():
         used = {pool_of(holding.name) for holding in holdings_of(row["holdings"])}
         if row["disk_gb"]:
             used.add(DEFAULT_POOL)

@@ -11,7 +11,9 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.excerpt import Excerpt
 from fleet.ledger.db.statements import Sql, each, from_row
 from fleet.ledger.nodes.releases import IS_REFUSED
+from fleet.ledger.records import reached
 from fleet.model.access.actor import FLEET, MAINTENANCE, RECOVERY, TIMER
+from fleet.model.access.reach import Reach
 from fleet.model.nodes.sample import NETWORK_PROBLEM, UNDELETABLE_POOLS, network_problem, offline_networks
 from fleet.model.operations.operation import AFTER_RESTART, SCHEDULED
 from fleet.model.operations.operation_params import ResizeParams
@@ -43,22 +45,22 @@ UNDELETABLE = Sql(f"""
     WHERE n.state NOT IN ('missing', 'deleted') AND INSTR(m.metrics, '{UNDELETABLE_POOLS}') > 0 ORDER BY n.name
 """)
 MISSING_IDS = Sql(f"SELECT n.id FROM nodes n WHERE {IS_MISSING}")
-STRANDED = Sql("""
+STRANDED = Sql(f"""
     SELECT i.uuid, i.name, COUNT(*) OVER () AS total FROM charges c JOIN instances i ON i.uuid = c.instance_uuid
-    WHERE c.namespace = :namespace AND c.node_id IN :nodes AND c.role = 'primary'
+    WHERE c.node_id IN :nodes AND c.role = 'primary' {reached.within("c.namespace", "i.uuid")}
     ORDER BY i.name, i.uuid LIMIT :limit
 """)
 
-_RECENT = """
+_RECENT = f"""
     SELECT uuid FROM operations FORCE INDEX (#)
-    WHERE state = 'failed' [AND namespace = :namespace] AND created_at > {now} - :age_us
+    WHERE state = 'failed' {reached.within("namespace", "operations.instance_uuid")} AND created_at > {{now}} - :age_us
     ORDER BY created_at DESC LIMIT :limit
 """
 RECENT = Sql(_RECENT.replace("#", "ix_operations_state_created_at"))
 RECENT_OF_NAMESPACE = Sql(_RECENT.replace("#", "ix_operations_namespace_state_created_at"))
-_STUCK = """
+_STUCK = f"""
     SELECT uuid FROM instances FORCE INDEX (#)
-    WHERE state IN ('error', 'deleting') [AND namespace = :namespace] LIMIT :limit
+    WHERE state IN ('error', 'deleting') {reached.within("namespace", "uuid")} LIMIT :limit
 """
 STUCK = Sql(_STUCK.replace("#", "ix_instances_state_created_at"))
 STUCK_OF_NAMESPACE = Sql(_STUCK.replace("#", "ix_instances_namespace_state_created_at"))
@@ -147,21 +149,21 @@ def undeletable_pools(db: Database, limit: int) -> Excerpt[UndeletablePool]:
     return Excerpt(shown, len(nodes))
 
 
-def on_missing_nodes(db: Database, namespace: str, limit: int) -> Excerpt[NamedInstance]:
+def on_missing_nodes(db: Database, reach: Reach, limit: int) -> Excerpt[NamedInstance]:
     node_ids = MISSING_IDS.scalars(db)
-    rows = STRANDED.all(db, namespace=namespace, nodes=node_ids, limit=limit) if node_ids else []
+    rows = STRANDED.all(db, **reached.values_of(reach), nodes=node_ids, limit=limit) if node_ids else []
     return Excerpt.of(rows, lambda row: NamedInstance(row["uuid"], row["name"]))
 
 
-def failures(db: Database, namespace: str | None) -> Failures:
+def failures(db: Database, reach: Reach | None) -> Failures:
     """Return the failed operations of the last day, and older ones whose instance is still in error or being deleted.
 
     One is dealt with once it is retried, a later one has the same purpose, or its instance is deleted.
     """
-    values = {"namespace": namespace, "limit": EXAMINED_MAX}
+    values = {**reached.values_of(reach), "limit": EXAMINED_MAX}
     age_us = FAILURE_SECONDS * 1_000_000
-    recent = (RECENT if namespace is None else RECENT_OF_NAMESPACE).scalars(db, **values, age_us=age_us)
-    stuck = (STUCK if namespace is None else STUCK_OF_NAMESPACE).scalars(db, **values)
+    recent = (RECENT if reach is None else RECENT_OF_NAMESPACE).scalars(db, **values, age_us=age_us)
+    stuck = (STUCK if reach is None else STUCK_OF_NAMESPACE).scalars(db, **values)
     lasting = OF_INSTANCES.scalars(db, instances=stuck, limit=EXAMINED_MAX) if stuck else []
     candidates = {*recent, *lasting}
     rows = UNRESOLVED.all(db, uuids=candidates) if candidates else []

@@ -41,6 +41,7 @@ _PARTS = {
     "for_update": ("FOR UPDATE", ""),
     "skip_locked": ("SKIP LOCKED", ""),
     "by_primary_key": ("FORCE INDEX (PRIMARY)", ""),
+    "straight_join": ("STRAIGHT_JOIN", "CROSS JOIN"),  # the left table is read first
     "share": ("LOCK IN SHARE MODE", ""),
     "ignore": ("IGNORE", "OR IGNORE"),
     "or_update": ("ON DUPLICATE KEY UPDATE", "ON CONFLICT DO UPDATE SET"),

@@ -15,8 +15,9 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.excerpt import Excerpt
 from fleet.ledger.db.row_by_row import chunks
 from fleet.ledger.db.statements import Sql, each
-from fleet.ledger.records import events
+from fleet.ledger.records import events, reached
 from fleet.model.access.actor import FLEET
+from fleet.model.access.reach import Reach
 from fleet.model.config.cluster_config import ClusterConfig
 from fleet.model.nodes import pressure
 from fleet.model.nodes.load import GUEST_FRACTIONS, GuestLoad, NodeLoad, reported_figures
@@ -42,14 +43,17 @@ PRESSED = Sql(f"""
 """)
 ALL_IDS = Sql("SELECT node_id FROM node_metrics")
 NAMED_ID = Sql("SELECT id FROM nodes WHERE name = :node")
-NAMESPACE_IDS = Sql("SELECT DISTINCT node_id FROM instances WHERE namespace = :namespace AND state = 'running'")
+REACHED_IDS = Sql(
+    f"SELECT DISTINCT node_id FROM instances WHERE state = 'running' {reached.within('namespace', 'uuid')}"
+)
 HOST_IDS = Sql("""
     SELECT DISTINCT node_id FROM instances FORCE INDEX (PRIMARY) WHERE uuid IN :uuids AND state = 'running'
 """)
 BLOBS = Sql(f"SELECT n.id, n.name, m.guest_loads FROM {_TABLES} WHERE n.id IN :nodes AND {_FRESH}")
-RUNNING = Sql("""
+RUNNING = Sql(f"""
     SELECT JSON_ARRAY(node_id, uuid, name, namespace, cpus) FROM instances
     WHERE node_id IN :nodes AND state = 'running' AND (:namespace IS NULL OR namespace = :namespace)
+        {reached.has_tag("uuid")}
 """)
 
 
@@ -141,16 +145,17 @@ def of_guests(
     max_age_seconds: int,
     *,
     node: str | None = None,
-    namespace: str | None = None,
+    reach: Reach | None = None,
     uuids: Collection[str] = (),
 ) -> Iterator[LoadedGuest]:
     """Yield the running guests with fresh figures. Only the node that the ledger has a guest on can speak for it."""
+    within = reached.values_of(reach)
     if node is not None:
         node_ids = NAMED_ID.scalars(db, node=node)
     elif uuids:
         node_ids = HOST_IDS.scalars(db, uuids=uuids)
-    elif namespace is not None:
-        node_ids = NAMESPACE_IDS.scalars(db, namespace=namespace)
+    elif reach is not None:
+        node_ids = REACHED_IDS.scalars(db, **within)
     else:
         node_ids = ALL_IDS.scalars(db)
     for page in chunks(node_ids, NODES_PER_READ):
@@ -159,7 +164,7 @@ def of_guests(
             continue
         names = {row["id"]: row["name"] for row in rows}
         reports = {row["id"]: json.loads(zlib.decompress(row["guest_loads"])) for row in rows}
-        for node_id, uuid, name, owner, cpus in map(json.loads, RUNNING.scalars(db, nodes=names, namespace=namespace)):
+        for node_id, uuid, name, owner, cpus in map(json.loads, RUNNING.scalars(db, nodes=names, **within)):
             if uuid in reports[node_id] and (not uuids or uuid in uuids):
                 load = guest_load_of(reports[node_id][uuid])
                 yield LoadedGuest(uuid=uuid, name=name, namespace=owner, node=names[node_id], cpus=cpus, load=load)

@@ -18,6 +18,7 @@ from fleet.ledger.records.instance_queries.instance_search import InstanceFilter
 from fleet.ledger.records.snapshots import descents, snapshot_schedules
 from fleet.ledger.records.snapshots.descents import StoredDescent
 from fleet.model.access.actor import ACTOR_CHARACTERS_MAX, Actor
+from fleet.model.access.reach import Reach
 from fleet.model.capacity.resources import Amounts
 from fleet.model.data_disks import as_stored
 from fleet.model.disks import DEFAULT_POOL, Disk, disks_from_json, with_root
@@ -378,20 +379,20 @@ def get(db: Source, uuid: str) -> InstanceView | None:
 
 
 def listing(
-    db: Database, namespace: str | None, limit: int, cursor: Position | None = None, **filters: Unpack[InstanceFilters]
+    db: Database, reach: Reach | None, limit: int, cursor: Position | None = None, **filters: Unpack[InstanceFilters]
 ) -> list[InstanceView]:
     """Return instances, newest first."""
-    selection = instance_search.selection_of(namespace, cursor, filters)
+    selection = instance_search.selection_of(reach, cursor, filters)
     if selection["uuids"] is None:
         selection["uuids"] = [position.uuid for position in instance_search.positions(db, selection, limit)]
     return _views(db, LIST.all(db, **selection, limit=limit)) if selection["uuids"] else []
 
 
 def page(
-    db: Database, namespace: str | None, limit: int, cursor: Position | None = None, **filters: Unpack[InstanceFilters]
+    db: Database, reach: Reach | None, limit: int, cursor: Position | None = None, **filters: Unpack[InstanceFilters]
 ) -> tuple[list[InstanceView], Position | None]:
     """Return a `listing` that is also bounded by `PAGE_BYTES_MAX`, and the cursor of the next page if there is one."""
-    selection = instance_search.selection_of(namespace, cursor, filters)
+    selection = instance_search.selection_of(reach, cursor, filters)
     positions = instance_search.positions(db, selection, limit + 1)
     parts = chunks([position.uuid for position in positions[:limit]], ROWS_PER_READ)
     rows = []
@@ -410,8 +411,8 @@ def has_any(db: Database) -> bool:
     return bool(HAS_ANY.scalar(db))
 
 
-def names(db: Database, namespace: str | None, limit: int) -> list[str]:
-    newest = instance_search.positions(db, instance_search.selection_of(namespace, None, {}), limit)
+def names(db: Database, reach: Reach | None, limit: int) -> list[str]:
+    newest = instance_search.positions(db, instance_search.selection_of(reach, None, {}), limit)
     return NAMES.scalars(db, uuids=[position.uuid for position in newest])
 
 

@@ -23,8 +23,10 @@ from fleet.ledger.db.statements import (
     newest_of_states,
     to_json,
 )
+from fleet.ledger.records import reached
 from fleet.ledger.records.queue.queue_order import END_OF_QUEUE
 from fleet.model.access.actor import ACTOR_CHARACTERS_MAX, Actor
+from fleet.model.access.reach import Reach
 from fleet.model.lifecycle import OperationKind, OperationState
 from fleet.model.operations.operation import REPLACING_STEP, RESTORE_IN_DOUBT, LeasedOperation, OperationView
 from fleet.model.operations.operation_params import ForkParams, PowerParams
@@ -81,8 +83,8 @@ INTERRUPTED = Sql("""
     FROM operations o LEFT JOIN instances i ON i.uuid = o.instance_uuid WHERE o.uuid = :uuid
 """)
 OPEN = Sql(f"{_PAGE} AND instance_uuid = :instance AND finished_at IS NULL ORDER BY created_at, o.uuid")
-_MATCHES = """
-    [AND namespace = :namespace] [AND o.state = :state] [AND instance_uuid = :instance]
+_MATCHES = f"""
+    {reached.within("namespace", "o.instance_uuid")} [AND o.state = :state] [AND o.instance_uuid = :instance]
     [AND node_id = (SELECT id FROM nodes WHERE name = :node)]
     [AND (created_at < :at OR (created_at = :at AND o.uuid < :uuid))]
 """
@@ -96,6 +98,10 @@ LIST_OF_NODE = Sql(_LIST.replace("#", "ix_operations_node_id_state"))
 LIST_OF_NAMESPACE = Sql(_LIST.replace("#", "ix_operations_namespace_created_at"))
 LIST_OF_NAMESPACE_IN_STATE = Sql(_LIST.replace("#", "ix_operations_namespace_state_created_at"))
 LIST_IN_STATE = Sql(_LIST.replace("#", "ix_operations_state_created_at"))
+NEWEST_OF_TAGGED = Sql(f"""
+    SELECT o.uuid {reached.from_tagged("operations o FORCE INDEX (ix_operations_instance_uuid)", "o.instance_uuid")}
+    {_MATCHES} {_NEWEST_FIRST}
+""")
 NEWEST = newest_of_states(
     f"""SELECT o.uuid, created_at AS at FROM operations o FORCE INDEX (ix_operations_state_created_at)
         WHERE o.state = '#' {_MATCHES} {_NEWEST_FIRST}""",
@@ -418,7 +424,7 @@ def get(db: Database, uuid: str) -> OperationView | None:
 
 def among(db: Database, uuids: Collection[str]) -> list[OperationView]:
     """Return them newest first."""
-    unfiltered = dict.fromkeys(("namespace", "state", "instance", "node", "at"))
+    unfiltered = dict.fromkeys(("state", "instance", "node", "at")) | reached.values_of(None)
     return LIST_AMONG.load(OperationView, db, **unfiltered, uuids=uuids, limit=len(uuids)) if uuids else []
 
 
@@ -464,7 +470,7 @@ def listing(
     db: Database,
     limit: int,
     *,
-    namespace: str | None = None,
+    reach: Reach | None = None,
     state: OperationState | None = None,
     instance: str | None = None,
     node: str | None = None,
@@ -472,13 +478,16 @@ def listing(
 ) -> list[OperationView]:
     """Return operations, newest first. `before` is the `(created_at, uuid)` of the last one seen."""
     at, uuid = before or (None, None)
-    values: dict[str, Any] = {"namespace": namespace, "state": state, "instance": instance, "node": node, "uuids": None}
-    values |= {"at": at, "uuid": uuid, "limit": limit}
+    values: dict[str, Any] = {"state": state, "instance": instance, "node": node, "uuids": None}
+    values |= {"at": at, "uuid": uuid, "limit": limit, **reached.values_of(reach)}
     if instance is not None:
         statement = LIST_OF_INSTANCE
     elif node is not None:
         statement = LIST_OF_NODE
-    elif namespace is not None:
+    elif (of_tagged := reached.if_rare(db, "operations", values)) is not None:
+        statement = LIST_AMONG
+        values["uuids"] = NEWEST_OF_TAGGED.scalars(db, **of_tagged)
+    elif reach is not None:
         statement = LIST_OF_NAMESPACE if state is None else LIST_OF_NAMESPACE_IN_STATE
     elif state is not None:
         statement = LIST_IN_STATE

@@ -6,6 +6,7 @@ from typing import Final
 from fleet.model.access.actor import Actor
 from fleet.model.access.permissions import TABLE, Permission
 from fleet.model.access.person import Person
+from fleet.model.access.reach import Reach
 from fleet.model.access.rights import OWNER, Rights, Role
 from fleet.model.errors import Forbidden
 
@@ -40,12 +41,28 @@ class Caller:
         return self.may(Permission.READ_CLUSTER)
 
     @property
+    def reach(self) -> Reach | None:
+        """The guests that exist for the caller; None for the admin."""
+        return None if self.may(Permission.READ_CLUSTER) else Reach(self.namespace, self.rights.tag)
+
+    @property
     def scope(self) -> str | None:
-        """The namespace that lists are limited to; None for the admin."""
+        """The namespace that the caller sees as a whole; None for the admin.
+
+        A caller with a tag sees none, so a route that knows nothing of tags refuses that caller.
+        """
+        if self.rights.tag is not None:
+            raise self.refusal(Permission.READ_NAMESPACE)
+        return self.home
+
+    @property
+    def home(self) -> str | None:
+        """Like `scope`, for what belongs to no guest, and for an instance that `resolve_instance` has returned."""
         return None if self.may(Permission.READ_CLUSTER) else self.namespace
 
     def sees(self, namespace: str) -> bool:
-        return self.scope in {None, namespace}
+        """Whether the namespace exists for the caller. `reach` says which of its guests do."""
+        return self.home in {None, namespace}
 
     def may(self, permission: Permission) -> bool:
         holders = TABLE[permission]

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Sequence
 from typing import Protocol, TypeVar
 
+from fleet.model.access.reach import Reach
 from fleet.model.errors import NotFound
 from fleet.names import SYSTEM, qualified
 
@@ -18,11 +19,11 @@ class Named(Protocol):
 N = TypeVar("N", bound=Named)
 
 
-def matches(kind: str, scope: str | None, search: Callable[[str | None], Sequence[N]]) -> Sequence[N]:
-    """`search` lists what has the name in a namespace, or in all for None. A `scope` of None is the admin's."""
-    if scope is not None:  # a node's scope is the empty name, which matches no namespace
-        return search(scope)
-    own = search(SYSTEM)
+def matches(kind: str, reach: Reach | None, search: Callable[[Reach | None], Sequence[N]]) -> Sequence[N]:
+    """`search` lists what has the name within a reach. A `reach` of None is the admin's."""
+    if reach is not None:  # a node's namespace is the empty name, which matches no namespace
+        return search(reach)
+    own = search(Reach(SYSTEM))
     if own:
         return own
     foreign = search(None)

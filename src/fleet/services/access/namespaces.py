@@ -6,6 +6,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.access.namespaces import NamespaceView
 from fleet.model.access.permissions import Permission
+from fleet.model.access.reach import Reach
 from fleet.model.errors import Conflict, NoSuch
 from fleet.names import SYSTEM
 from fleet.services.access.authentication import Caller
@@ -32,6 +33,11 @@ def get(db: Database, caller: Caller, name: str, *, deleted: bool = False) -> Na
     if found is None:
         raise NoSuch("namespace", nearest=similar_namespaces(db, name) if caller.is_admin else None)
     return found
+
+
+def reach_in(db: Database, caller: Caller, name: str | None) -> Reach | None:
+    """Return the caller's reach, narrowed to the namespace that a request may name."""
+    return caller.reach if name is None else Reach(get(db, caller, name).name, caller.rights.tag)
 
 
 def target(db: Database, caller: Caller, name: str | None) -> str:

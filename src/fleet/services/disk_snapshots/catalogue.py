@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Final
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import images, instances, short_ids
+from fleet.ledger.records import images, instances, reached, short_ids
 from fleet.ledger.records.snapshots import (
     disk_snapshots,
     saved_guests,
@@ -15,6 +15,7 @@ from fleet.ledger.records.snapshots import (
     snapshot_schedules,
 )
 from fleet.model.access.actor import SCHEDULE, Actor
+from fleet.model.access.reach import Reach
 from fleet.model.data_disks import DATA_DISKS_MAX, DataDisk, as_stored
 from fleet.model.disks import DEFAULT_POOL
 from fleet.model.errors import Conflict, NoSuch, NotFound
@@ -37,20 +38,20 @@ SMALL_STORE_SNAPSHOTS: Final = 1000
 _log = get_logger(__name__)
 
 
-def find(db: Database, reference: str, namespace: str | None) -> DiskSnapshot:
-    """Look a snapshot up by uuid, name or short id. `namespace` None is an admin, who sees all."""
+def find(db: Database, reference: str, reach: Reach | None) -> DiskSnapshot:
+    """Look a snapshot up by uuid, name or short id. `reach` None is an admin, who sees all."""
     by_uuid = disk_snapshots.get(db, reference)
-    if by_uuid is not None and namespace in {None, by_uuid.namespace}:
+    if by_uuid is not None and reached.among(db, reach, [by_uuid.uuid]):
         return by_uuid
-    named = disk_snapshots.listing(db, namespace, SAME_NAME_SHOWN_MAX, name=reference)
+    named = disk_snapshots.listing(db, reach, SAME_NAME_SHOWN_MAX, name=reference)
     if not named:
-        uuid = short_ids.whole_id(db, "snapshot", reference, namespace)
+        uuid = short_ids.whole_id(db, "snapshot", reference, reach)
         abbreviated = None if uuid is None else disk_snapshots.get(db, uuid)
         if abbreviated is None:
             raise NoSuch("snapshot")
         return abbreviated
     if len(named) > 1:
-        listed = ", ".join(f"{snapshot.uuid} in namespace {snapshot.namespace}" for snapshot in named)
+        listed = ", ".join(f"{one.uuid} in namespace {one.namespace} (of {one.instance_name})" for one in named)
         raise Conflict(f"several snapshots have the name {reference}; give a uuid: {listed}", state="ambiguous")
     return named[0]
 
@@ -96,7 +97,7 @@ def content_of(snapshot: DiskSnapshot, disk_name: str) -> Content:
 def source_for(db: Database, reference: str, namespace: str) -> DiskSnapshot:
     """Return the snapshot that an instance of this namespace is to get its disk from."""
     try:
-        snapshot = find(db, reference, namespace)
+        snapshot = find(db, reference, Reach(namespace))
     except NoSuch:
         # This repeats only the request, so it does not tell a missing snapshot from a foreign one.
         problem = f"namespace {namespace} has no snapshot {shown(reference)}"

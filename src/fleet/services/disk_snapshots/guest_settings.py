@@ -3,6 +3,7 @@
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.snapshots import saved_guests
+from fleet.model.access.reach import Reach
 from fleet.model.domains.board import board_version_of
 from fleet.model.domains.present_virtual_hardware import as_booted
 from fleet.model.errors import FleetError
@@ -36,7 +37,7 @@ def of(instance: InstanceView) -> SavedGuest:
 def copy_warnings(db: Database, namespace: str, reference: str) -> tuple[str, ...]:
     """Tell a plain create from this snapshot what it leaves behind."""
     try:
-        snapshot = catalogue.find(db, reference, namespace)
+        snapshot = catalogue.find(db, reference, Reach(namespace))
     except FleetError:  # it has just been deleted
         return ()
     if not saved_guests.exists(db, snapshot.uuid):

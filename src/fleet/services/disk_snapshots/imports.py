@@ -21,6 +21,7 @@ from fleet.ledger.records import images
 from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.ledger.records.snapshots.disk_snapshots import Adding
 from fleet.model.access.actor import Actor
+from fleet.model.access.reach import Reach
 from fleet.model.disks import Disk
 from fleet.model.errors import Conflict, NameTaken, NotFound
 from fleet.model.image import IMPORTED_PREFIX, Firmware, Image, without_file
@@ -77,7 +78,9 @@ def begin(
     )
     if variables is not None:
         snapshot = snapshot.with_part(VARIABLES, variables)
-    for earlier in disk_snapshots.listing(db, wanted.namespace, 1, name=wanted.name, state=DiskSnapshotState.CREATING):
+    for earlier in disk_snapshots.listing(
+        db, Reach(wanted.namespace), 1, name=wanted.name, state=DiskSnapshotState.CREATING
+    ):
         if _is_repeat(snapshot, earlier):
             return earlier
     _require_possible(ctx, store, snapshot, snapshot.stored_bytes)
@@ -140,7 +143,7 @@ def _require_possible(ctx: Context, store: DiskSnapshotStore, snapshot: DiskSnap
 
 
 def _require_free_name(db: Database, snapshot: DiskSnapshot) -> None:
-    for other in disk_snapshots.listing(db, snapshot.namespace, 1, name=snapshot.name):
+    for other in disk_snapshots.listing(db, Reach(snapshot.namespace), 1, name=snapshot.name):
         remedy = "choose another name"
         if other.is_imported and other.state is DiskSnapshotState.CREATING:
             remedy += f", or cancel that unfinished import with `fleet snapshot delete {other.uuid}`"

@@ -24,6 +24,7 @@ from fleet.ledger.records.snapshots import disk_snapshots, hidden_snapshots, sna
 from fleet.ledger.records.snapshots.disk_snapshots import Adding
 from fleet.ledger.records.snapshots.snapshot_checks import Check
 from fleet.model.access.actor import Actor
+from fleet.model.access.reach import Reach
 from fleet.model.errors import Conflict
 from fleet.model.snapshots import snapshot_chains
 from fleet.model.snapshots.disk_snapshot import Damage, DiskSnapshot, DiskSnapshotState, Link
@@ -176,7 +177,7 @@ def _hide(db: Database, present: DiskSnapshot, wanted: DiskSnapshot, by: Actor, 
 def _restore(db: Database, snapshot: DiskSnapshot, manifest: Manifest, by: Actor, *, dry_run: bool) -> Row:
     is_hidden = snapshot.state is DiskSnapshotState.HIDDEN
     note = _HIDDEN_NOTE if is_hidden else ""
-    if not is_hidden and disk_snapshots.listing(db, snapshot.namespace, 1, name=snapshot.name):
+    if not is_hidden and disk_snapshots.listing(db, Reach(snapshot.namespace), 1, name=snapshot.name):
         note = f"another snapshot has its name {snapshot.name}"
         snapshot = replace(snapshot, name=f"{snapshot.name[:NAME_KEPT_CHARACTERS]}-{snapshot.uuid[:8]}")
     if dry_run:

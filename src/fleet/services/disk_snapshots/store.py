@@ -149,16 +149,17 @@ class DiskSnapshotStore:
     def open(self, snapshot: DiskSnapshot, part: str) -> BinaryIO:
         """Only the size is checked here. The node or client that receives the file compares its SHA-256."""
         name = snapshot.file_name(part)
+        owner = f"snapshot {snapshot.name} ({snapshot.uuid})"
         try:
             file = (self._folder_of(snapshot.uuid) / name).open("rb")
         except FileNotFoundError:
-            problem = f"the file {name} of snapshot {snapshot.name} is not in SNAPSHOTS_PATH of this control host"
+            problem = f"the file {name} of {owner} is not in SNAPSHOTS_PATH of this control host"
             raise Conflict(f"{problem}; all control hosts must share that folder", state="missing") from None
         size_bytes = os.fstat(file.fileno()).st_size
         expected_bytes = snapshot.contents[part].size_bytes
         if size_bytes != expected_bytes:
             file.close()
-            problem = f"snapshot {snapshot.name} is damaged: {name} has {size_bytes} bytes instead of {expected_bytes}"
+            problem = f"{owner} is damaged: {name} has {size_bytes} bytes instead of {expected_bytes}"
             raise Conflict(problem, state="damaged")
         return file
 

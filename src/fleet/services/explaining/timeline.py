@@ -5,7 +5,7 @@ change positions, so paging in either order neither skips nor repeats an event.
 """
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, Generic, NamedTuple, TypeVar
 
@@ -99,10 +99,11 @@ def of_instance(
     after: tuple[int, int] | None = None,
     wanted: EventFilter = EVERYTHING,
     stages: bool = True,
+    shown: Callable[[EventView], EventView | None] = lambda row: row,
 ) -> TimelinePage[TimelineEvent]:
     """Return the page after a position. A page that reaches `ROWS_MAX` or `DECISIONS_MAX` may be short or empty.
 
-    Without `stages`, it has only the stored rows, and no decision is replayed.
+    Without `stages`, it has only the stored rows, and no decision is replayed. `shown` changes or drops a stored row.
     """
     window = wanted.within(cluster.now_us(ctx.database)) if wanted.has_window else Window()
     found: list[TimelineEvent] = []
@@ -111,7 +112,7 @@ def of_instance(
     end = ""
     rows = 0
     exempt = 0
-    for row in _rows(ctx.database, instance_uuid, min(limit + 1, 200), after, direction):
+    for row in filter(None, map(shown, _rows(ctx.database, instance_uuid, min(limit + 1, 200), after, direction))):
         if rows == ROWS_MAX or len(rendered) - exempt >= DECISIONS_MAX:
             return TimelinePage(tuple(found), end)
         parts = _parts(ctx, row, rendered)[::direction] if stages else [_as_stored(row)]

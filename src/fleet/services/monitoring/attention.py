@@ -17,6 +17,7 @@ from fleet.ledger.records import instances, operations
 from fleet.ledger.records.control_plane import summaries
 from fleet.ledger.records.snapshots import snapshot_schedules
 from fleet.ledger.records.snapshots.snapshot_schedules import LateInstance
+from fleet.model.access.reach import Reach
 from fleet.model.conditions.condition import CASES_MAX
 from fleet.model.lifecycle import OperationKind
 from fleet.model.operations.operation import OperationView
@@ -76,14 +77,21 @@ class Attention:
     unknown: Sequence[Unknown]
 
 
-def read(db: Database, namespace: str | None, served_certificate: Expiry | None = None) -> Attention:
-    """The admin has no `namespace`. A tenant learns nothing about nodes but that its own instances lack theirs."""
-    is_admin = namespace is None
+def read(db: Database, reach: Reach | None, served_certificate: Expiry | None = None) -> Attention:
+    """The admin has no `reach`. A tenant learns nothing about nodes but that its own instances lack theirs.
+
+    The rules and limits of a namespace concern all its guests, so a reach with a tag has neither.
+    """
+    is_admin = reach is None
+    namespace = reach.namespace if reach else None
+    has_tag = reach is not None and reach.tag is not None
     sums = summaries.get(db, summaries.Subject.NODES)
     is_reconciler_silent = sums is None or sums.age_seconds > RECONCILER_SILENT_SECONDS
-    broken_rules = None if is_reconciler_silent else rule_check.last_count(db, namespace)
+    broken_rules: int | None = 0
+    if not has_tag:
+        broken_rules = None if is_reconciler_silent else rule_check.last_count(db, namespace)
     guests = None if is_reconciler_silent else guest_troubles.stored(db)
-    failures = troubles.failures(db, namespace)
+    failures = troubles.failures(db, reach)
     unknown: list[Unknown] = []
     if is_reconciler_silent:  # only the reconciler marks a node as missing
         unknown.append("missing_nodes")
@@ -96,17 +104,17 @@ def read(db: Database, namespace: str | None, served_certificate: Expiry | None 
     nodes = NodeTroubles()
     stranded: Excerpt[NamedInstance] = Excerpt()
     stored_nodes = node_troubles.stored(db)
-    if namespace is None:
+    if reach is None:
         nodes = stored_nodes or node_troubles.find(db)
     elif stored_nodes is None or stored_nodes.broken.total:
-        stranded = troubles.on_missing_nodes(db, namespace, CASES_MAX)
+        stranded = troubles.on_missing_nodes(db, reach, CASES_MAX)
     duplicates = duplicate_addresses.known(db) if is_admin else []
-    overdue_snapshots = snapshot_schedules.most_overdue(db, namespace, CASES_MAX)
+    overdue_snapshots = snapshot_schedules.most_overdue(db, reach, CASES_MAX)
     if is_admin and overdue_snapshots.total and sharing.why_no_store(db):  # one condition stands for them all
         overdue_snapshots = Excerpt()
     own = [uuid for uuid in failures.uuids if uuid in failures.own]
     requested = [uuid for uuid in failures.uuids if uuid not in failures.own]
-    described = _described(db, [*own[:CASES_MAX], *requested[:CASES_MAX]], is_admin=is_admin)
+    described = _described(db, [*own[:CASES_MAX], *requested[:CASES_MAX]], reach)
 
     def excerpt_of(uuids: Sequence[str]) -> Excerpt[Failure]:
         return Excerpt([described[uuid] for uuid in uuids[:CASES_MAX] if uuid in described], len(uuids))
@@ -118,11 +126,11 @@ def read(db: Database, namespace: str | None, served_certificate: Expiry | None 
         undeletable_leftovers=nodes.undeletable,
         pressed_nodes=nodes.pressed,
         instances_on_missing_nodes=stranded,
-        halted_guests=guests.seen_by(namespace) if guests else Excerpt(),
+        halted_guests=guests.seen_by(db, reach) if guests else Excerpt(),
         maintenance=maintenance_troubles.find(db) if is_admin else None,
         own_failures=excerpt_of(own),
         requested_failures=excerpt_of(requested),
-        exceeded_limits=exceeded_limits.read(db, namespace),
+        exceeded_limits=Excerpt() if has_tag else exceeded_limits.read(db, namespace),
         duplicate_addresses=Excerpt(duplicates[:CASES_MAX], len(duplicates)),
         broken_rules=broken_rules,
         overdue_snapshots=overdue_snapshots,
@@ -133,7 +141,7 @@ def read(db: Database, namespace: str | None, served_certificate: Expiry | None 
     )
 
 
-def _described(db: Database, uuids: Sequence[str], *, is_admin: bool) -> dict[str, Failure]:
+def _described(db: Database, uuids: Sequence[str], reach: Reach | None) -> dict[str, Failure]:
     failed = operations.among(db, uuids)
     names = instances.names_by_uuid(db, {operation.instance_uuid for operation in failed})
     return {
@@ -145,18 +153,20 @@ def _described(db: Database, uuids: Sequence[str], *, is_admin: bool) -> dict[st
             namespace=operation.namespace,
             error=operation.error,
             finished_at=operation.finished_at,
-            instead_of_retry=_instead_of_retry(db, operation, is_admin=is_admin),
+            instead_of_retry=_instead_of_retry(db, operation, reach),
         )
         for operation in failed
     }
 
 
-def _instead_of_retry(db: Database, operation: OperationView, *, is_admin: bool) -> str | None:
+def _instead_of_retry(db: Database, operation: OperationView, reach: Reach | None) -> str | None:
     usual = KINDS[operation.requested_kind].instead_of_retry
     if operation.requested_kind is not OperationKind.RESTORE:
         return usual
     snapshot_uuid = RestoreParams.of(operation.params).snapshot
-    return remedies.after_failed_restore(db, snapshot_uuid, is_admin=is_admin) or usual
+    if reach is not None and reach.tag is not None:  # the snapshot may be of another guest
+        return usual
+    return remedies.after_failed_restore(db, snapshot_uuid, is_admin=reach is None) or usual
 
 
 def _overdue_backup_seconds(db: Database) -> float | None:

@@ -11,6 +11,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.excerpt import Excerpt
 from fleet.ledger.records.control_plane import leases, summaries
 from fleet.ledger.records.control_plane.summaries import Subject
+from fleet.model.access.reach import Reach
 from fleet.model.conditions.condition import CASES_MAX
 
 OF_NAMESPACE_MIN: Final = 3
@@ -24,11 +25,14 @@ class GuestTroubles:
     latest: Sequence[HaltedGuest]  # the first `CASES_MAX`, and at least some of each namespace
     by_namespace: Mapping[str, int]
 
-    def seen_by(self, namespace: str | None) -> Excerpt[HaltedGuest]:
-        if namespace is None:
+    def seen_by(self, db: Database, reach: Reach | None) -> Excerpt[HaltedGuest]:
+        if reach is None:
             return Excerpt(self.latest[:CASES_MAX], sum(self.by_namespace.values()))
-        own = [guest for guest in self.latest if guest.namespace == namespace]
-        return Excerpt(own, self.by_namespace.get(namespace, 0))
+        total = self.by_namespace.get(reach.namespace, 0)
+        if total and reach.tag is not None:  # the stored ones may all lack the tag, and the total counts those too
+            tagged = halted_guests.listing(db, reach)
+            return Excerpt(tagged[:CASES_MAX], len(tagged))
+        return Excerpt([guest for guest in self.latest if guest.namespace == reach.namespace], total)
 
 
 def store(db: Database, lease: leases.LeaderLease) -> int:

@@ -15,6 +15,7 @@ from fleet.ledger.records.instance_queries import kin
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.task_state import displaced_guests, rebalancing
 from fleet.ledger.records.task_state.displaced_guests import Note
+from fleet.model.access.reach import Reach
 from fleet.model.lifecycle import InstanceState
 from fleet.model.scheduling.siblings import Group, SiblingIndex
 from fleet.services.tasks.steps import INSTANCES_PER_READ
@@ -86,7 +87,7 @@ def _with_groups(
     """Yield each placed instance with its group of siblings."""
     by_namespace = defaultdict(list)
     for page in chunks(sorted(uuids), INSTANCES_PER_READ):
-        for instance in instances.listing(db, namespace, len(page), uuids=page):
+        for instance in instances.listing(db, Reach.of(namespace), len(page), uuids=page):
             if instance.node and instance.state not in {InstanceState.DELETING, InstanceState.DELETED}:
                 by_namespace[instance.namespace].append(instance)
     for name, guests in by_namespace.items():

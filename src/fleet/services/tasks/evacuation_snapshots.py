@@ -6,6 +6,7 @@ from typing import Final
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import instances
 from fleet.ledger.records.snapshots import disk_snapshots
+from fleet.model.access.reach import Reach
 from fleet.model.errors import Conflict, NotFound
 from fleet.model.input_errors import invalid
 from fleet.model.operations.operation import EvacuationMethod
@@ -48,7 +49,7 @@ def _instances_meant(task: Task, reference: str) -> list[str]:
     if any(move.instance_uuid == reference for move in task.moves):
         return [reference]
     named = [move for move in task.moves if move.name == reference]
-    meant = matches("instance", None, lambda owner: [move for move in named if owner in {None, move.namespace}])
+    meant = matches("instance", None, lambda reach: [move for move in named if reach in {None, Reach(move.namespace)}])
     return [move.instance_uuid for move in meant]
 
 

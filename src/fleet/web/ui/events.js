@@ -19,7 +19,7 @@ function stored({ message, at, payload }) {
 
 function related({ instance, fork, forked_from: source, task, decision }) {
   const links = [
-    decision && link("The decision", `decisions/${decision}`),
+    decision && may("GET /decisions") && link("The decision", `decisions/${decision}`),
     instance && link("The instance", `instances/${instance}`),
     fork && link("The fork", `instances/${fork}`),
     source && link("Its source", `instances/${source}`),
@@ -49,7 +49,7 @@ export async function decisionSteps(decision) {
 export function eventDetails(event, { before, after } = {}) {
   const { decision } = event.payload;
   const summary = el("summary", before, withCode(event.sentence), " ", levelBadge(event), after);
-  const steps = decision && Object.assign(el("div"), { drawsItself: true });
+  const steps = decision && may("GET /decisions") && Object.assign(el("div"), { drawsItself: true });
   // The API replays a decision to list its steps, so they are read only for a line that is opened.
   const ontoggle = () => {
     if (steps && !steps.hasChildNodes()) steps.append(live(() => decisionSteps(decision), { seconds: 3600 }));

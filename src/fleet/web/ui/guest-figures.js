@@ -1,6 +1,6 @@
 // What the answer about an instance lacks: its latest load, its last snapshot and its broken rules.
 
-import { get } from "../lib/api.js";
+import { get, may } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { amount, counted, percent } from "../lib/format.js";
 import { refresh } from "../lib/live.js";
@@ -60,7 +60,7 @@ export const snapshotReader = () =>
 export const brokenRuleReader = () =>
   reader({
     field: "broken",
-    concerns: (instance) => instance.node && constraintSentences(instance).length > 0,
+    concerns: (instance) => may("GET /rules/check") && instance.node && constraintSentences(instance).length > 0,
     read: async ([uuid]) => [{ uuid, ...(await get("/rules/check", { instance: uuid })) }],
     renewMs: 5_000,
   });

@@ -30,7 +30,7 @@ export const instanceLink = (uuid, name) => uuid && link(name || uuid.slice(0, 8
 /** Two tenants may each have a `db`, so the admin sees whose it is, in the form that commands take. */
 export const qualifiedName = ({ namespace, name }) =>
   session?.admin && namespace !== session.namespace ? `${namespace}/${name}` : name;
-export const namespaceLink = (name) => link(name, `namespaces/${name}`);
+export const namespaceLink = (name) => (may("GET /auth/namespaces") ? link(name, `namespaces/${name}`) : name);
 
 export function when(iso) {
   if (!iso) return null;

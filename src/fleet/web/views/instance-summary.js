@@ -2,6 +2,7 @@
 
 import { notesButton } from "../actions/update.js";
 import { pendingVirtualHardware } from "../actions/virtual-hardware.js";
+import { may } from "../lib/api.js";
 import { disksOf } from "../lib/disks.js";
 import { el } from "../lib/dom.js";
 import { amount, size } from "../lib/format.js";
@@ -58,7 +59,9 @@ function notes(instance) {
 export function instanceSummary(instance, operations, { hasConsole, nameOfNetwork }) {
   const notable = operations.filter(({ state, finished_at: at }, index) => !at || (index === 0 && state === "failed"));
   const consoleLink = hasConsole && tabLink("Screen and serial console", "Console");
-  const placement = el("div.card", placementSentence(instance));
+  const decision =
+    may("GET /decisions") &&
+    section("Decision", el("div.card", placementSentence(instance)), tabLink("Show why", "Placement"));
   return el(
     "div.summary",
     !instance.external && instance.state !== "deleted" && accessCard(instance, consoleLink),
@@ -66,7 +69,7 @@ export function instanceSummary(instance, operations, { hasConsole, nameOfNetwor
     el(
       "div.columns",
       section("Overview", el("div.card", overview(instance, nameOfNetwork))),
-      el("div", notes(instance), section("Decision", placement, tabLink("Show why", "Placement"))),
+      el("div", notes(instance), decision),
     ),
   );
 }

@@ -66,7 +66,7 @@ function tabsOf(instance, operations, { withFigures, nameOfNetwork }) {
     Snapshots: !external && (() => instanceSnapshots(instance)),
     Placement: () => [
       section("Rules", el("div.card", rules(instance)), placementButton(instance)),
-      section("Decision", placementCard(instance), linkToAll("decisions", instance)),
+      may("GET /decisions") && section("Decision", placementCard(instance), linkToAll("decisions", instance)),
     ],
     Events: () => [
       operations.length > 0 && section("Operations", operationTable(operations), linkToAll("operations", instance)),

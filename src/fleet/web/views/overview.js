@@ -111,7 +111,11 @@ export function overviewView() {
   return [
     pageHeader("Overview", null, [rebalanceButton(), createButton()]),
     healthSections(),
-    live(may("GET /nodes") ? () => fleetSummary(withLoad) : ownUse, { seconds: 5 }),
-    el("div.columns", latest("instances", briefInstanceTable), latest("decisions", decisionList)),
+    may("GET /auth/namespaces") && live(may("GET /nodes") ? () => fleetSummary(withLoad) : ownUse, { seconds: 5 }),
+    el(
+      "div.columns",
+      latest("instances", briefInstanceTable),
+      may("GET /decisions") && latest("decisions", decisionList),
+    ),
   ];
 }

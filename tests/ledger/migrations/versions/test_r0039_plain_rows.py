@@ -17,6 +17,7 @@ from fleet.ledger.records import images, instances
 from fleet.ledger.records.access import namespace_keys
 from fleet.ledger.records.requests import waiting
 from fleet.ledger.records.task_state import tasks
+from fleet.model.access.reach import Reach
 from fleet.model.access.rights import VIEWER
 from fleet.model.domains.domain import MigrationEndpoint
 from fleet.model.tasks.task import TaskKind
@@ -108,7 +109,7 @@ def upgrade_twice(db: Database) -> None:
 
 
 def check_keys(db: Database) -> None:
-    listed = {key.name: key.read_only for key in namespace_keys.listing(db, "lab", 10)}
+    listed = {key.name: key.read_only for key in namespace_keys.listing(db, Reach("lab"), 10)}
     assert listed == {"both": False, "reader": True, "was-both": True, "writer": False}
     secrets = namespace_keys.credentials(db, "lab", "reader")
     assert [(secret.key_hash, secret.created_at_us, secret.selector, secret.rights) for secret in secrets] == [
@@ -124,7 +125,7 @@ def check_images(db: Database) -> None:
 
 
 def check_instances(db: Database) -> None:
-    found = {one.uuid: (one.shown_state, one.sleeping, one.panicked) for one in instances.listing(db, "lab", 10)}
+    found = {one.uuid: (one.shown_state, one.sleeping, one.panicked) for one in instances.listing(db, Reach("lab"), 10)}
     assert found == {
         "waits": ("pending", False, False),
         "boots": ("creating", False, False),

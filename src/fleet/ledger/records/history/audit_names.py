@@ -10,6 +10,7 @@ from fleet.ledger.networks import records
 from fleet.ledger.records import images, short_ids
 from fleet.ledger.records.events import OBJECT_TYPES, Part
 from fleet.ledger.records.instance_queries import instance_search
+from fleet.model.access.reach import Reach
 from fleet.model.config.cluster_config import CLUSTER_KEYS
 from fleet.model.request import is_name
 from fleet.names import qualified
@@ -36,7 +37,7 @@ def instances_named(db: Database, reference: str) -> list[str]:
     namespace, _, name = reference.rpartition("/")
     uuids = []
     for state in (None, "deleted"):
-        selection = instance_search.selection_of(namespace or None, None, {"name": name, "state": state})
+        selection = instance_search.selection_of(Reach.of(namespace or None), None, {"name": name, "state": state})
         uuids += [position.uuid for position in instance_search.positions(db, selection, NAMESAKES_MAX)]
     if not uuids:
         uuid = short_ids.whole_id(db, "instance", reference)

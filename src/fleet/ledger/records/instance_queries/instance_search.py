@@ -5,6 +5,7 @@
     a name, text, tag, sleeping or paused that       those few, from the filter's own index
         at most `FEW` instances have
     else a node                                      the instances of that node
+    else a caller's tag that few instances have      those instances
     else                                             the newest of each state, until the page is full
 
 Text that looks like an address is compared with each instance of the last two cases. No index has the addresses that
@@ -20,6 +21,7 @@ from typing import Any, NamedTuple, TypedDict
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Record, Sql, each, newest_of_states
+from fleet.ledger.records import reached
 from fleet.ledger.records.instance_queries.instance_states import (
     ALL_PAUSED,
     ALL_SLEEPING,
@@ -27,6 +29,7 @@ from fleet.ledger.records.instance_queries.instance_states import (
     POWER_STATES,
     SHOWN_STATE,
 )
+from fleet.model.access.reach import Reach
 from fleet.model.lifecycle import PAUSED, SLEEPING
 
 TAG_FILTERS_MAX = 8
@@ -44,7 +47,8 @@ _HAS_ADDRESS = """INSTR(LOWER(i.name), :address_text) > 0
     OR EXISTS (SELECT 1 FROM instance_addresses a
         WHERE a.instance_uuid = i.uuid AND (a.address = :address OR INSTR(a.address, :address_part) > 0))"""
 MATCHES = f"""
-    [AND i.namespace = :namespace] [AND i.node_id = (SELECT id FROM nodes WHERE name = :node)] [AND i.name = :name]
+    {reached.within("i.namespace", "i.uuid")}
+    [AND i.node_id = (SELECT id FROM nodes WHERE name = :node)] [AND i.name = :name]
     [AND {SHOWN_STATE} = :state] [AND i.state <> :hidden_state] [AND i.uuid IN :uuids]
     [AND LOWER(i.namespace) = :searched_namespace]
     [AND ({_NAME_HAS_TEXT} OR INSTR(i.uuid, :uuid_prefix) = 1)] [AND ({_HAS_ADDRESS})]
@@ -56,6 +60,10 @@ _POSITIONS = "SELECT i.created_at AS at, i.uuid FROM instances i"
 
 AMONG = Sql(f"{_POSITIONS} FORCE INDEX (PRIMARY) WHERE 1 = 1 {MATCHES} {NEWEST_FIRST}")
 ON_NODE = Sql(f"{_POSITIONS} FORCE INDEX (ix_instances_node_id) WHERE 1 = 1 {MATCHES} {NEWEST_FIRST}")
+OF_TAGGED = Sql(f"""
+    SELECT i.created_at AS at, i.uuid {reached.from_tagged("instances i FORCE INDEX (PRIMARY)", "i.uuid")}
+    {MATCHES} {NEWEST_FIRST}
+""")
 _IN_CLUSTER = f"{_POSITIONS} FORCE INDEX (ix_instances_state_created_at)"
 _IN_NAMESPACE = f"{_POSITIONS} FORCE INDEX (ix_instances_namespace_state_created_at)"
 
@@ -92,9 +100,9 @@ class InstanceFilters(TypedDict, total=False):
     tags: Sequence[tuple[str, str | None]]  # all must match; None matches any value
 
 
-def selection_of(namespace: str | None, cursor: Position | None, filters: Record) -> dict[str, Any]:
+def selection_of(reach: Reach | None, cursor: Position | None, filters: Record) -> dict[str, Any]:
     """Return the values of `MATCHES`."""
-    values = {**dict.fromkeys(("state", "node", "name", "uuids")), **filters, "namespace": namespace}
+    values = {**dict.fromkeys(("state", "node", "name", "uuids")), **filters, **reached.values_of(reach)}
     values["at"], values["uuid"] = cursor or (None, None)
     values["hidden_state"] = None if values["state"] else "deleted"
     text = filters.get("search", "").strip().lower()
@@ -133,6 +141,8 @@ def positions(db: Database, selection: Record, limit: int) -> list[Position]:
             return AMONG.load(Position, db, **{**selection, "uuids": uuids}, limit=limit) if uuids else []
     if selection["node"] is not None:
         return ON_NODE.load(Position, db, **selection, limit=limit)
+    if (of_tagged := reached.if_rare(db, "instances", selection)) is not None:
+        return OF_TAGGED.load(Position, db, **of_tagged, limit=limit)
     state = selection["state"]
     states = (POWER_STATES.get(state, state),) if state else tuple(LIVE)
     source = _IN_CLUSTER if selection["namespace"] is None else _IN_NAMESPACE

@@ -5,9 +5,11 @@ from dataclasses import dataclass
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
+from fleet.ledger.records import reached
 from fleet.ledger.records.snapshots.disk_snapshots import IS_GOOD
 from fleet.ledger.records.snapshots.snapshot_policies import COVER, IS_EXTERNAL, JOIN_POLICY
 from fleet.ledger.records.snapshots.snapshot_schedules import HAS_DISKS, IS_LATE
+from fleet.model.access.reach import Reach
 from fleet.model.snapshots.snapshot_coverage import RECENT_DAYS, Cover, Coverage
 
 # Part of statements about an instance `i`. A snapshot that is older than this time is no backup.
@@ -19,8 +21,8 @@ _GUESTS = f"""
         (SELECT s.created_at FROM disk_snapshots s WHERE s.instance_uuid = i.uuid AND {IS_GOOD}
             ORDER BY s.created_at DESC LIMIT 1) AS saved_at,
         {RECENT_SINCE} AS recent_since
-    FROM instances i {JOIN_POLICY} WHERE {HAS_DISKS} AND NOT {IS_EXTERNAL} [AND i.namespace = :namespace]
-        [AND i.uuid IN :uuids]
+    FROM instances i {JOIN_POLICY} WHERE {HAS_DISKS} AND NOT {IS_EXTERNAL}
+        {reached.within("i.namespace", "i.uuid")} [AND i.uuid IN :uuids]
 """
 _COVERAGE = f"""CASE WHEN cover = '{Cover.NO_DISK}' THEN '{Coverage.NO_DISK}'
     WHEN cover IN ('{Cover.NO_POLICY}', '{Cover.POLICY_OFF}', '{Cover.ADOPTED}') THEN '{Coverage.UNCOVERED}'
@@ -44,12 +46,12 @@ class GuestCoverage:
 
 
 def listing(
-    db: Database, namespace: str | None, limit: int, skipped: int = 0, *, uuids: Collection[str] | None = None
+    db: Database, reach: Reach | None, limit: int, skipped: int = 0, *, uuids: Collection[str] | None = None
 ) -> list[GuestCoverage]:
     """The worst come first, and among equals the guest that has been unsaved longest."""
-    return LIST.load(GuestCoverage, db, namespace=namespace, uuids=uuids, limit=limit, skipped=skipped)
+    return LIST.load(GuestCoverage, db, **reached.values_of(reach), uuids=uuids, limit=limit, skipped=skipped)
 
 
-def counts(db: Database, namespace: str | None = None) -> dict[Coverage, int]:
-    found = {row["coverage"]: int(row["guests"]) for row in COUNT.all(db, namespace=namespace, uuids=None)}
+def counts(db: Database, reach: Reach | None = None) -> dict[Coverage, int]:
+    found = {row["coverage"]: int(row["guests"]) for row in COUNT.all(db, **reached.values_of(reach), uuids=None)}
     return {coverage: found.get(coverage, 0) for coverage in Coverage}

@@ -21,10 +21,12 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Record, Source, Sql, each, from_row, to_json
-from fleet.ledger.records import events
+from fleet.ledger.records import events, reached
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.snapshots import descents, saved_guests, snapshot_holds, snapshot_schedules
 from fleet.model.access.actor import FLEET, Actor
+from fleet.model.access.reach import Reach
+from fleet.model.access.rights import TagLimit
 from fleet.model.disks import DEFAULT_POOL, disks_from_json
 from fleet.model.errors import Conflict
 from fleet.model.snapshots import snapshot_chains
@@ -79,20 +81,30 @@ LAST_GOOD = Sql(f"""
             FROM disk_snapshots s WHERE instance_uuid IN :instances AND {IS_GOOD}
         ) ranked WHERE place = 1)
 """)
+_WITHIN_REACH = reached.within("s.namespace", "s.instance_uuid")
+_BEFORE = "[AND (created_at < :at OR (created_at = :at AND uuid < :uuid))]"
 LIST = Sql(f"""
-    {_SELECT} [AND namespace = :namespace] [AND name = :name] [AND instance_uuid = :instance] [AND state = :state]
-        [AND instance_uuid IN :instances] [AND (created_at < :at OR (created_at = :at AND uuid < :uuid))]
+    {_SELECT} {_WITHIN_REACH} [AND name = :name] [AND instance_uuid = :instance] [AND state = :state]
+        [AND instance_uuid IN :instances] [AND uuid IN :uuids] {_BEFORE}
     {_NEWEST_FIRST} LIMIT :limit
+""")
+_OF_TAGGED = reached.from_tagged(
+    "disk_snapshots s FORCE INDEX (ix_disk_snapshots_instance_uuid_created_at)", "s.instance_uuid"
+)
+# The first reads only the index, and so also finds deleted snapshots and those of other namespaces.
+LATEST_OF_TAGGED = Sql(f"SELECT uuid {_OF_TAGGED} {_BEFORE} {_NEWEST_FIRST} LIMIT :limit")
+LISTED_OF_TAGGED = Sql(f"""
+    SELECT uuid {_OF_TAGGED} AND {COUNTS} {_WITHIN_REACH} [AND state = :state] {_BEFORE} {_NEWEST_FIRST} LIMIT :limit
 """)
 # Retention removes the row of a deleted instance, and its snapshots then have only the name that it had at their time.
 DELETED_INSTANCES = Sql(f"""
     SELECT instance_uuid FROM (
         SELECT instance_uuid, created_at FROM disk_snapshots s
-        WHERE instance_name = :name [AND namespace = :namespace] AND {COUNTS}
+        WHERE instance_name = :name {_WITHIN_REACH} AND {COUNTS}
             AND NOT EXISTS (SELECT 1 FROM instances i WHERE i.uuid = s.instance_uuid AND i.state <> 'deleted')
         UNION ALL
         SELECT s.instance_uuid, s.created_at FROM instances i JOIN disk_snapshots s ON s.instance_uuid = i.uuid
-        WHERE i.name = :name [AND i.namespace = :namespace] AND i.state = 'deleted' AND {COUNTS}
+        WHERE i.name = :name {reached.within("i.namespace", "i.uuid")} AND i.state = 'deleted' AND {COUNTS}
     ) named GROUP BY instance_uuid ORDER BY MAX(created_at) DESC LIMIT {ROWS_MAX}
 """)
 LATEST_WITHIN = Sql(f"""
@@ -141,7 +153,7 @@ INSERT = Sql(f"""
         COALESCE(NULLIF(:created_at_us, 0), {_AFTER_LAST})
     FROM namespaces WHERE namespaces.name = :namespace AND NOT EXISTS (
         SELECT 1 FROM disk_snapshots s WHERE s.namespace = :namespace AND s.name = :name AND {COUNTS}
-            AND :state <> 'hidden')
+            AND :state <> 'hidden' {reached.has_tag("s.instance_uuid")})
 """)
 _UNFINISHED = "WHERE uuid = :uuid AND state = 'creating'"
 _SIZES = each("# = :#", ("size_bytes", "variables_size_bytes", "sums_bytes", "data_disks", "links"))
@@ -182,6 +194,7 @@ class Adding:
 
     snapshot: DiskSnapshot
     guest: SavedGuest | None = None  # from its manifest
+    tag: TagLimit | None = None  # only the snapshots of instances with this tag take a name away
 
 
 @dataclass(frozen=True, slots=True)
@@ -210,8 +223,8 @@ def change(batch: Batch, wanted: DiskSnapshotChange) -> int | None:
     """Add the statements of a change, and return the position of the one that must match a row."""
     position = len(batch)
     match wanted:
-        case Adding(snapshot, guest):
-            INSERT.into(batch, _row(snapshot))
+        case Adding(snapshot, guest, tag):
+            INSERT.into(batch, _row(snapshot), **reached.values_of(Reach(snapshot.namespace, tag)))
             if guest is not None:
                 saved_guests.restore(batch, snapshot.uuid, guest)
             if snapshot.scheduled and snapshot.state is DiskSnapshotState.CREATING:
@@ -253,7 +266,7 @@ def last_good(source: Source, instance_uuids: Collection[str]) -> dict[str, Disk
 
 def listing(
     source: Source,
-    namespace: str | None,
+    reach: Reach | None,
     limit: int,
     *,
     name: str | None = None,
@@ -264,13 +277,22 @@ def listing(
 ) -> list[DiskSnapshot]:
     """Return snapshots, newest first. `before` is the `(created_at, uuid)` of the last one seen."""
     at, uuid = before or (None, None)
-    filters = {"namespace": namespace, "name": name, "instance": instance, "instances": instances, "state": state}
-    return _load(LIST, source, **filters, at=at, uuid=uuid, limit=limit)
+    values: dict[str, Any] = {"name": name, "instance": instance, "instances": instances, "state": state, "uuids": None}
+    values |= {"at": at, "uuid": uuid, "limit": limit, **reached.values_of(reach)}
+    is_narrow = name is not None or instance is not None or instances is not None
+    of_tagged = None if is_narrow else reached.if_rare(source, "snapshots", values)
+    if of_tagged is None:
+        return _load(LIST, source, **values)
+    latest = LATEST_OF_TAGGED.scalars(source, **of_tagged | {"limit": 2 * limit})
+    found = _load(LIST, source, **values | {"uuids": latest})
+    if len(found) == limit or len(latest) < 2 * limit:
+        return found
+    return _load(LIST, source, **values | {"uuids": LISTED_OF_TAGGED.scalars(source, **of_tagged)})
 
 
-def deleted_instances(db: Database, namespace: str | None, name: str) -> list[str]:
+def deleted_instances(db: Database, reach: Reach | None, name: str) -> list[str]:
     """Return the uuids of the deleted instances with snapshots that had this name, at a snapshot or at their end."""
-    return DELETED_INSTANCES.scalars(db, namespace=namespace, name=name)
+    return DELETED_INSTANCES.scalars(db, **reached.values_of(reach), name=name)
 
 
 def latest(db: Database, instance_uuid: str) -> DiskSnapshot | None:

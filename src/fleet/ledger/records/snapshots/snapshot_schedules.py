@@ -13,7 +13,9 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.excerpt import Excerpt
 from fleet.ledger.db.statements import Batch, Source, Sql, from_row
+from fleet.ledger.records import reached
 from fleet.ledger.records.snapshots.snapshot_policies import IS_UNDER_POLICY, JOIN_POLICY
+from fleet.model.access.reach import Reach
 from fleet.model.snapshots.disk_snapshot import KEEP_DEFAULT
 
 RETRY_SECONDS = 900  # after a failed attempt, unless the interval is shorter
@@ -89,7 +91,7 @@ MOST_OVERDUE = Sql(f"""
     SELECT i.uuid, i.name, i.namespace, late.due_at, COUNT(*) OVER () AS total
     FROM (SELECT DISTINCT s.instance_uuid, s.due_at FROM snapshot_schedules s WHERE {IS_LATE}) late
     JOIN instances i {{by_primary_key}} ON i.uuid = late.instance_uuid
-    WHERE {HAS_DISKS} [AND i.namespace = :namespace] ORDER BY late.due_at, i.uuid LIMIT :limit
+    WHERE {HAS_DISKS} {reached.within("i.namespace", "i.uuid")} ORDER BY late.due_at, i.uuid LIMIT :limit
 """)
 # No attempt is planned more than one interval ahead, unless the clock has stepped back since.
 AHEAD = Sql(f"""
@@ -183,9 +185,10 @@ def overdue(source: Source) -> dict[str, int]:
     return {row["namespace"]: int(row["instances"]) for row in OVERDUE.all(source)}
 
 
-def most_overdue(source: Source, namespace: str | None, limit: int) -> Excerpt[LateInstance]:
+def most_overdue(source: Source, reach: Reach | None, limit: int) -> Excerpt[LateInstance]:
     """Return the instances that `overdue` counts, those that have waited longest first. None: all namespaces."""
-    return Excerpt.of(MOST_OVERDUE.all(source, namespace=namespace, limit=limit), partial(from_row, LateInstance))
+    rows = MOST_OVERDUE.all(source, **reached.values_of(reach), limit=limit)
+    return Excerpt.of(rows, partial(from_row, LateInstance))
 
 
 def follow_clock(db: Database) -> None:

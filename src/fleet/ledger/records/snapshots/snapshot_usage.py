@@ -7,6 +7,7 @@ from fleet.ledger.db.statements import Source, Sql
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.ledger.records.snapshots.disk_snapshots import COUNTS, ROWS_MAX
+from fleet.model.access.reach import Reach
 from fleet.model.snapshots import snapshot_chains
 from fleet.model.snapshots.disk_snapshot import DiskSnapshot, DiskSnapshotState
 
@@ -28,7 +29,7 @@ def bytes_by_namespace(db: Database) -> dict[str, int]:
 def bytes_beside(source: Source, new: DiskSnapshot) -> int:
     """Return what counts against the namespace's limit besides `new`. What a scheduled snapshot replaces does not."""
     # Uploads complete without the namespace's lock. Read first, one that does so is counted in full, never too low.
-    unfinished = disk_snapshots.listing(source, new.namespace, ROWS_MAX, state=DiskSnapshotState.CREATING)
+    unfinished = disk_snapshots.listing(source, Reach(new.namespace), ROWS_MAX, state=DiskSnapshotState.CREATING)
     used = int(USED_BYTES.scalar(source, namespace=new.namespace, but=new.uuid))
     replaced_bytes = _replaced_bytes(source, new)
     for other in unfinished:

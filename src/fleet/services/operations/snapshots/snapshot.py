@@ -31,6 +31,8 @@ from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.ledger.records.snapshots import disk_snapshots, history_clock, saved_guests, snapshot_schedules
 from fleet.ledger.records.snapshots.disk_snapshots import Adding, Completing
 from fleet.model.access.actor import Actor
+from fleet.model.access.reach import Reach
+from fleet.model.access.rights import TagLimit
 from fleet.model.conditions.condition import one_line
 from fleet.model.errors import Conflict, NameTaken, OperationLeaseLost
 from fleet.model.input_errors import invalid
@@ -84,11 +86,20 @@ class SnapshotRequested:
 
 
 def take_snapshot(
-    ctx: Context, uuid: str, namespace: str | None, name: str | None, retry_key: RetryKey | None = None, *, by: Actor
+    ctx: Context,
+    uuid: str,
+    namespace: str | None,
+    name: str | None,
+    retry_key: RetryKey | None = None,
+    *,
+    tag: TagLimit | None = None,
+    by: Actor,
 ) -> SnapshotRequested:
+    """Under a `tag`, a name is free if only hidden snapshots have it. A refusal would give them away."""
+
     def make(keyed: Keyed | None) -> SnapshotRequested:
         require_accepted(OperationKind.SNAPSHOT, read_situation(ctx.database, uuid, namespace), When.EVER)
-        return queue_snapshot(ctx, uuid, name=name, store=proven_store(ctx), keyed=keyed, by=by)
+        return queue_snapshot(ctx, uuid, name=name, store=proven_store(ctx), keyed=keyed, tag=tag, by=by)
 
     return once(ctx.database, retry_key, make, lambda first: SnapshotRequested(**first), status=202)
 
@@ -101,6 +112,7 @@ def queue_snapshot(
     scheduled: bool = False,
     store: DiskSnapshotStore | None = None,
     keyed: Keyed | None = None,
+    tag: TagLimit | None = None,
     by: Actor,
 ) -> SnapshotRequested:
     """The reconciler has no `store`, so the room for its snapshots is first checked in `begin`."""
@@ -109,13 +121,15 @@ def queue_snapshot(
         require_accepted(OperationKind.SNAPSHOT, situation)
         instance = situation.instance
         queue = situation.queue
-        snapshot = _new_snapshot(ctx, instance, settled_sizes(instance, queue).current, name, scheduled=scheduled)
+        snapshot = _new_snapshot(ctx, instance, settled_sizes(instance, queue).current, name, tag, scheduled=scheduled)
         if store is None:
             limits.require_maximum(ctx, snapshot)
         else:
             limits.require_room(ctx, store, snapshot)
         requested = SnapshotRequested(snapshot.uuid, snapshot.name, uuid, snapshot.operation_uuid)
-        plan = replace(_plan(snapshot, instance, queue, by), key=(keyed, asdict(requested)) if keyed else None)
+        plan = replace(
+            _plan(Adding(snapshot, tag=tag), instance, queue, by), key=(keyed, asdict(requested)) if keyed else None
+        )
         if submit(ctx, plan, "api_after_snapshot_commit_before_wake"):
             return requested
     raise Conflict(CONTENDED)
@@ -126,13 +140,13 @@ def deadline_seconds(disk_gb: int) -> int:
 
 
 def _new_snapshot(
-    ctx: Context, instance: InstanceView, size: Size, name: str | None, *, scheduled: bool
+    ctx: Context, instance: InstanceView, size: Size, name: str | None, tag: TagLimit | None, *, scheduled: bool
 ) -> DiskSnapshot:
     db = ctx.database
     uuid = ctx.new_uuid()
     now = datetime.fromtimestamp(now_us(db) / 1e6, UTC)
     chosen = name or f"{instance.name[:NAME_KEPT_CHARACTERS]}-{now:%Y%m%d-%H%M%S}"
-    if disk_snapshots.listing(db, instance.namespace, 1, name=chosen):
+    if disk_snapshots.listing(db, Reach(instance.namespace, tag), 1, name=chosen):
         if name:
             raise NameTaken(f"namespace {instance.namespace} has a snapshot named {name}; choose another name")
         chosen = f"{chosen}-{uuid[-6:]}"
@@ -156,8 +170,9 @@ def _new_snapshot(
     )
 
 
-def _plan(snapshot: DiskSnapshot, instance: InstanceView, queue: Sequence[OperationView], by: Actor) -> Plan:
+def _plan(adding: Adding, instance: InstanceView, queue: Sequence[OperationView], by: Actor) -> Plan:
     assert instance.node_id is not None
+    snapshot = adding.snapshot
     copied_gb = sum(disk.size_gb for disk in instance.disks if disk.snapshot)
     operation = NewOperation(
         uuid=snapshot.operation_uuid,
@@ -175,7 +190,7 @@ def _plan(snapshot: DiskSnapshot, instance: InstanceView, queue: Sequence[Operat
     return Plan(
         changes=(InstanceChange(uuid=instance.uuid, states=POWERED, on_node=instance.node_id),),
         operation=operation,
-        disk_snapshot=Adding(snapshot),
+        disk_snapshot=adding,
         events=(Event("instance", instance.uuid, "instance snapshot requested", payload, by=by),),
     )
 

@@ -1,0 +1,44 @@
+"""The sentences are those that fleet stores, so a change of their wording that lets something through fails here."""
+
+from fleet.api.tag_view import TagView
+from fleet.ledger import takeovers
+from fleet.ledger.records import instances
+from fleet.model.access.reach import Reach
+from fleet.model.access.rights import TagLimit
+from fleet.model.capacity.admission import Stage
+from fleet.model.capacity.resources import DimensionFigure
+from fleet.services.scheduling.walk_events import no_capacity
+from tests.support.ledger.fleet_setup import NAMESPACE, execute
+from tests.support.services.takeover_setup import OLD, Site
+from tests.support.services.update_setup import update
+
+REACH = Reach(NAMESPACE, TagLimit("web"))
+
+
+def test_other_guest_of_a_takeover_is_named_only_if_it_has_the_tag(db, tmp_path):
+    site = Site(db, tmp_path)
+    successor = site.replaced()
+    execute(db, f"UPDATE instances SET state = 'running' WHERE uuid = '{OLD}'")
+    replaced = takeovers.why_replaced(db, site.old)
+    held_off = takeovers.why_held_off(db, instances.get(db, successor))
+
+    assert TagView(db, REACH).text(replaced).startswith("instance (hidden) has replaced this adopted guest")
+    assert TagView(db, REACH).text(held_off).endswith("`fleet instance stop (hidden) --wait`")
+
+    for uuid in (OLD, successor):
+        update(site.ctx, uuid, tags={"web": ""})
+    assert [TagView(db, REACH).text(text) for text in (replaced, held_off)] == [replaced, held_off]
+
+
+def test_name_goes_with_its_uuid(db):
+    text = f"the file disk of snapshot db-1.copy ({OLD}) is not in SNAPSHOTS_PATH"
+
+    assert TagView(db, REACH).text(text) == "the file disk of snapshot (hidden) is not in SNAPSHOTS_PATH"
+
+
+def test_reason_of_a_wait_lacks_the_use_of_the_namespace(db):
+    figure = DimensionFigure(dimension="cpus", limit=8, used=8, requested=1, exceeded=True, shortfall=1)
+
+    shown = TagView(db, REACH).text(no_capacity(Stage.QUOTA, [figure]).detail)
+
+    assert shown == "the namespace's quota has no room: cpus"
