@@ -1,5 +1,6 @@
 """`?dry_run=true` changes nothing, and has the refusal or the warnings of the request that follows it."""
 
+from base64 import b64encode
 from dataclasses import asdict, replace
 from typing import Any
 from unittest.mock import Mock
@@ -20,9 +21,11 @@ from fleet.model.storage.storage_pools import PoolSample
 from fleet.queue.jobs import WakeUp
 from fleet.services.audit.adopt import adopt
 from fleet.services.base import namespace_limits
+from fleet.services.images import digests
 from fleet.services.operations.deletion.delete import delete_instance
 from fleet.services.scheduling import misspellings
-from tests.hypervisor.image_files import serving
+from fleet.storage.formats.image_file import HEAD_BYTES
+from tests.hypervisor.image_files import digest, serving
 from tests.support.api.api_client import client_for
 from tests.support.guests.cdroms import boot_cdrom, boot_disk
 from tests.support.ledger.fleet_setup import execute
@@ -325,6 +328,38 @@ def test_image_has_the_refusals_of_its_file(site: Outage, twice: Twice) -> None:
         disc = {"name": "new", "url": f"{web.url}/disc.iso"}
         assert "only a Linux kernel" in twice.refused("POST /images", {**disc, "initrd_url": f"{web.url}/page.html"})
         assert twice.accepted("POST /images", {**disc, "arch": "amd64", "firmware": "uefi"})["warnings"]
+
+
+def test_image_with_a_wrong_digest_is_refused_or_called_unchecked(site: Outage, twice: Twice, monkeypatch) -> None:
+    disc = boot_cdrom("disc")
+    (site.folder / "disc.iso").write_bytes(disc)
+    local = {"name": "new", "path": str(site.folder / "disc.iso"), "sha256": "0" * 64}
+    client = client_for(site.context)
+
+    assert "has the SHA-256" in client.post("/images?dry_run=true", json=local).json()["detail"]
+    with serving({"disc.iso": disc}) as web:
+        remote = {"name": "new", "url": f"{web.url}/disc.iso"}
+        assert "has the SHA-256" in twice.refused("POST /images", {**remote, "sha256": "0" * 64})
+        assert "has the SHA-512" in twice.refused("POST /images", {**remote, "sha512": "0" * 128})
+        with monkeypatch.context() as patch:
+            patch.setattr(digests, "DRY_RUN_SECONDS", 0)
+            unread = client.post("/images?dry_run=true", json={**remote, "sha256": "0" * 64})
+        assert "not compared yet" in unread.json()["warnings"][-1]
+        twice.accepted("POST /images", {**remote, "sha256": digest(disc)})
+
+
+def test_head_has_the_refusals_of_its_upload(site: Outage) -> None:
+    client = client_for(site.context)
+    disc = boot_cdrom("disc")
+
+    def send(content: bytes, query: str = "?dry_run=true") -> Any:
+        head = {"content": b64encode(content[:HEAD_BYTES]).decode(), "size_bytes": len(content)}
+        return client.post(f"/images{query}", json={"name": "new", "head": head})
+
+    assert "is a VMDK image" in send(b"KDMV" + bytes(2 * HEAD_BYTES)).json()["detail"]
+    assert send(disc[: len(disc) // 2]).status_code == 400
+    assert send(disc).json() == {"warnings": []}
+    assert "only for a dry run" in send(disc, "").json()["detail"]
 
 
 @pytest.mark.parametrize(

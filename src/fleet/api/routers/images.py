@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 from anyio import CapacityLimiter
 from anyio.to_thread import run_sync
 from fastapi import Path
-from pydantic import AfterValidator, Field, model_validator
+from pydantic import AfterValidator, Base64Bytes, Field, model_validator
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response, StreamingResponse
 
@@ -40,9 +40,9 @@ from fleet.model.request import Arch, Name
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.images import boot_check, copies, mirror, registry
-from fleet.services.images.image_store import PIECE_BYTES, ImageStore, PartialFile
-from fleet.services.images.registry import NewImage, Source
-from fleet.storage.formats.image_file import BadImage
+from fleet.services.images.image_store import FILE_BYTES_MAX, PIECE_BYTES, ImageStore, PartialFile
+from fleet.services.images.registry import Head, NewImage, Source
+from fleet.storage.formats.image_file import HEAD_BYTES, BadImage
 from fleet.telemetry import get_logger
 
 router = make_router("images", "/images")
@@ -75,6 +75,19 @@ LocalPath = Annotated[str, Field(max_length=4096), AfterValidator(_path)]
 Url = Annotated[str, Field(max_length=2000), AfterValidator(_url)]
 
 
+class HeadBody(StrictModel):
+    """Stands for an upload in a dry run, so that a wrong file is refused before it is sent."""
+
+    content: Base64Bytes = Field(strict=False, description=f"The first {HEAD_BYTES} bytes, or all, in Base64")
+    size_bytes: int = Field(ge=0, le=FILE_BYTES_MAX, description="of the whole file")
+
+    @model_validator(mode="after")
+    def _is_whole(self) -> Self:
+        if len(self.content) != min(self.size_bytes, HEAD_BYTES):
+            raise ValueError(f"needs the first {min(self.size_bytes, HEAD_BYTES)} bytes, not {len(self.content)}")
+        return self
+
+
 class ImageBody(StrictModel):
     """Each file is an upload (`sha256` alone), a `path` on the API host or a `url`. Only a kernel has `initrd_*`."""
 
@@ -83,9 +96,11 @@ class ImageBody(StrictModel):
     path: LocalPath = ""
     url: Url = ""
     sha512: str = Field("", pattern=r"^([0-9a-f]{128})?$", description="Checks the file at `url`; it is not stored")
+    head: HeadBody | None = None
     initrd_sha256: Digest = ""
     initrd_path: LocalPath = ""
     initrd_url: Url = ""
+    initrd_head: HeadBody | None = None
     file_name: str = Field("", max_length=255, description="Of an upload; it may name the architecture. Not stored")
     arch: Arch = Field("", description="Default: that of the kernel or boot loader, the file names or the API host")
     firmware: Firmware | None = Field(
@@ -95,10 +110,12 @@ class ImageBody(StrictModel):
 
     @model_validator(mode="after")
     def _one_source_per_file(self) -> Self:
-        if not (self.sha256 or self.path or self.url):
+        if not (self.sha256 or self.path or self.url or self.head):
             raise ValueError("needs sha256 (of an upload), path or url")
         if (self.path and self.url) or (self.initrd_path and self.initrd_url):
             raise ValueError("a file has a path or a url, not both")
+        if (self.head and (self.path or self.url)) or (self.initrd_head and (self.initrd_path or self.initrd_url)):
+            raise ValueError("a head stands for an upload, not for a path or a url")
         if self.sha512 and not self.url:
             raise ValueError("sha512 checks only a url; give the sha256 of an upload or a path")
         return self
@@ -136,6 +153,10 @@ def _answer(ctx: Context, caller: Caller, image: Image, warnings: Sequence[str] 
     return answer
 
 
+def _head(body: HeadBody | None) -> Head | None:
+    return None if body is None else Head(body.content, body.size_bytes)
+
+
 async def clean_periodically(ctx: Context) -> None:
     """Delete temporary files, and the files of removed images that no instance needs any more."""
     while True:
@@ -168,12 +189,14 @@ async def add_image(
     """Add an image. In a refusal, `not_uploaded` lists the digests of the files to upload first.
 
     The API downloads a `url` and keeps a copy. If `sha256` is given, it stops after 15 minutes, without a copy.
-    A dry run reads only the parts of a file that tell what it is, so it compares no digest.
+    A dry run compares a digest if it can read the file within 10 s, and else warns that it has not.
     """
-    initrd = Source(sha256=body.initrd_sha256, path=body.initrd_path, url=body.initrd_url)
+    if (body.head or body.initrd_head) and not ctx.database.is_dry_run:
+        raise invalid("head" if body.head else "initrd_head", "is only for a dry run; upload the file")
+    initrd = Source(sha256=body.initrd_sha256, path=body.initrd_path, url=body.initrd_url, head=_head(body.initrd_head))
     wanted = NewImage(
         name=body.name,
-        file=Source(sha256=body.sha256, path=body.path, url=body.url, sha512=body.sha512),
+        file=Source(sha256=body.sha256, path=body.path, url=body.url, sha512=body.sha512, head=_head(body.head)),
         initrd=initrd if initrd != Source() else None,
         file_name=body.file_name,
         arch=body.arch,
@@ -181,7 +204,7 @@ async def add_image(
         min_disk_gb=body.min_disk_gb,
     )
     if ctx.database.is_dry_run:
-        return json_response({"warnings": await run_sync(registry.foresee, ctx, wanted)})
+        return json_response({"warnings": await run_sync(registry.foresee, ctx, wanted, limiter=_files)})
     response.headers["Location"] = f"/images/{body.name}"
     image = await run_sync(registry.add, ctx, caller, wanted, retry_key, limiter=_additions)
     mirror.announce(ctx, auth.secret, image.file.sha256)

@@ -42,6 +42,12 @@ class ImageStore:
     def path(self, sha256: str) -> Path:
         return fresh(self.folder / sha256)
 
+    def require_space(self, wanted_bytes: int) -> None:
+        self.folder.mkdir(parents=True, exist_ok=True)
+        free = shutil.disk_usage(self.folder).free - FREE_BYTES_MIN
+        if free < wanted_bytes:
+            raise _full(self.folder, free)
+
     @contextmanager
     def locked(self) -> Iterator[None]:
         """Exclude concurrent registrations and clean-ups."""
@@ -140,10 +146,9 @@ class PartialFile:
     """An incoming file under a temporary name. `close` deletes it unless `keep` was called."""
 
     def __init__(self, store: ImageStore, wanted_bytes: int = 0) -> None:
-        store.folder.mkdir(parents=True, exist_ok=True)
+        store.require_space(wanted_bytes)
         self._store = store
         self._path = store.folder / f"{_PARTIAL}{secrets.token_hex(8)}"
-        self._require_space(wanted_bytes)
         self.file = self._path.open("w+b")
         self._digest = hashlib.sha256()
         self.size = 0
@@ -154,7 +159,7 @@ class PartialFile:
         self._path.unlink(missing_ok=True)
 
     def write(self, piece: bytes) -> None:
-        self._require_space(len(piece))
+        self._store.require_space(len(piece))
         try:
             self.file.write(piece)
             if self.size // SYNCED_BYTES != (self.size + len(piece)) // SYNCED_BYTES:
@@ -187,11 +192,6 @@ class PartialFile:
     def _sync(self) -> None:
         self.file.flush()
         os.fsync(self.file.fileno())
-
-    def _require_space(self, wanted_bytes: int) -> None:
-        free = shutil.disk_usage(self._store.folder).free - FREE_BYTES_MIN
-        if free < wanted_bytes:
-            raise _full(self._store.folder, free)
 
 
 def _full(folder: Path, free: int) -> Conflict:

@@ -1,5 +1,6 @@
 """Adding and removing images. Only the admin may do that; every namespace may boot from them."""
 
+import io
 import os
 import platform
 import time
@@ -7,7 +8,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
-from typing import BinaryIO, Final
+from typing import BinaryIO, Final, NamedTuple
 from urllib.parse import urlsplit
 
 from fleet.arch_names import arch_within, unsupported_arch_within
@@ -24,8 +25,9 @@ from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey, once
 from fleet.services.base.similar_names import similar_images
 from fleet.services.images import boot_check
+from fleet.services.images.digests import Digests
 from fleet.services.images.image_store import PIECE_BYTES, ImageStore, PartialFile, open_local
-from fleet.services.images.url_import import HAND_OVER_SECONDS, import_url, inspect_url
+from fleet.services.images.url_import import HAND_OVER_SECONDS, foresee_digests, import_url, inspect_url
 from fleet.storage.formats.boot_sector import Readable
 from fleet.storage.formats.boot_ways import BootWays
 from fleet.storage.formats.image_file import BadImage, Facts, check_new_initrd, read_image_facts
@@ -33,14 +35,26 @@ from fleet.storage.formats.image_file import BadImage, Facts, check_new_initrd, 
 NOT_UPLOADED: Final = "no file with this digest was uploaded; send it with PUT /images/files/{its SHA-256}"
 
 
+class Head(NamedTuple):
+    """The first bytes and the length of a file that is not uploaded yet."""
+
+    content: bytes
+    size_bytes: int
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Source:
-    """A path on the API host, a URL, or else the digest of an upload."""
+    """A path on the API host, a URL, or else the digest of an upload. Only a dry run takes a `head`."""
 
     sha256: str = ""
     path: str = ""
     url: str = ""
     sha512: str = ""  # only with `url`
+    head: Head | None = None
+
+    @property
+    def is_uploaded(self) -> bool:
+        return not (self.path or self.url or self.head)
 
     @property
     def field(self) -> str:
@@ -67,7 +81,7 @@ class NewImage:
 
     @property
     def uploads(self) -> dict[str, str]:
-        return {field: source.sha256 for field, source in self.sources.items() if not (source.path or source.url)}
+        return {field: source.sha256 for field, source in self.sources.items() if source.is_uploaded}
 
 
 def get(ctx: Context, name: str) -> Image:
@@ -84,16 +98,21 @@ def add(ctx: Context, caller: Caller, wanted: NewImage, retry_key: RetryKey | No
 
 
 def foresee(ctx: Context, wanted: NewImage) -> list[str]:
-    """Raise what `add` would raise, or return its warnings. No file is read whole, so no digest is compared."""
+    """Raise what `add` would raise, or return its warnings."""
     store = ImageStore(ctx.settings.blobs_path)
     _check_before_reading(ctx, store, wanted)
     facts = _inspect_file(store, wanted.file, wanted.name)
-    if facts is None:
-        return []
-    arch = _checked_arch(wanted, facts)
+    warnings = []
+    if facts is not None:
+        arch = _checked_arch(wanted, facts)
+        firmware = _checked_firmware(wanted, arch, facts)
+        if wanted.file.head is None:  # a boot loader can lie behind the head
+            warnings += boot_check.doubts(facts, wanted.name, arch, firmware)
+    warnings += _foresee_digests(wanted.file, wanted.name)
     if wanted.initrd is not None:
         _inspect_file(store, wanted.initrd, wanted.name, is_initrd=True)
-    return boot_check.doubts(facts, wanted.name, arch, _checked_firmware(wanted, arch, facts))
+        warnings += _foresee_digests(wanted.initrd, wanted.name, is_initrd=True)
+    return warnings
 
 
 def _add(ctx: Context, wanted: NewImage, keyed: Keyed | None, *, by: Actor) -> Image:
@@ -178,8 +197,23 @@ def _inspect_file(store: ImageStore, source: Source, name: str, *, is_initrd: bo
     with _identifying(source, name, is_initrd=is_initrd) as facts_of:
         if source.url:
             return inspect_url(source.url, facts_of, knows_digest=bool(source.sha256 or source.sha512))
+        if source.head is not None:
+            facts = facts_of(io.BytesIO(source.head.content), source.head.size_bytes, head_only=True)
+            store.require_space(source.head.size_bytes)
+            return facts
         with _open(store, source) as file:
             return facts_of(file, os.fstat(file.fileno()).st_size)
+
+
+def _foresee_digests(source: Source, name: str, *, is_initrd: bool = False) -> list[str]:
+    """An upload's digest was compared when the file arrived."""
+    with _identifying(source, name, is_initrd=is_initrd):
+        if source.url and (source.sha256 or source.sha512):
+            return foresee_digests(source.url, sha256=source.sha256, sha512=source.sha512)
+        if source.path and source.sha256:
+            with open_local(source.path) as file:
+                return Digests(source.path, sha256=source.sha256).foresee(file.read)
+    return []
 
 
 def _open(store: ImageStore, source: Source) -> BinaryIO:

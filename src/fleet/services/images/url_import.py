@@ -1,6 +1,5 @@
 """Reading the file at an image's URL: its facts, its digest, and a copy for the store."""
 
-import hashlib
 import io
 import time
 from collections.abc import Callable, Iterator
@@ -15,6 +14,7 @@ from fleet.image_http import open_url
 from fleet.model.errors import Conflict
 from fleet.model.image import ImageFile
 from fleet.model.operations.copy_deadline import GRACE_SECONDS, CopyDeadline
+from fleet.services.images.digests import Digests
 from fleet.services.images.image_store import FILE_BYTES_MAX, PIECE_BYTES, ImageStore, PartialFile
 from fleet.storage.formats.image_file import HEAD_BYTES, BadImage, Facts
 from fleet.telemetry import get_logger
@@ -36,13 +36,14 @@ def import_url(
     knows_digest = bool(sha256 or sha512)
     may_hand_over = bool(sha256) and not sha512
     remote = _RemoteFile(url, knows_digest=knows_digest)
+    digests = Digests(url, sha256=sha256, sha512=sha512)
     deadline = CopyDeadline(time.monotonic(), GRACE_SECONDS)
     with _download_errors(url), open_url(url, knows_digest=knows_digest) as answer:
         length = answer.length
         head = _read_head(answer, url)
         if length is not None:  # refuse a file that is not an image before downloading all of it
             identify(io.BytesIO(head), length, head_only=True)
-        with closing(_Copy(store, length or 0)) as copy:
+        with closing(_Copy(store, length or 0, digests)) as copy:
             copy.write(head)
             while piece := answer.read1(PIECE_BYTES):
                 copy.write(piece)
@@ -56,13 +57,9 @@ def import_url(
                 deadline.observe((remaining_mb,), now)
                 if now > deadline.ends_at:
                     raise BadImage(f"{url} has stalled after {copy.size} bytes; try again, or use another server")
-            found = copy.sha256.hexdigest()
             if length is not None and copy.size < length:
                 raise BadImage(f"{url} ended after {copy.size} of {length} bytes; try again")
-            if sha256 not in {"", found}:
-                raise BadImage(f"{url} has the SHA-256 {found}, not {sha256}")
-            if sha512 not in {"", copy.sha512.hexdigest()}:
-                raise BadImage(f"{url} has the SHA-512 {copy.sha512.hexdigest()}, not {sha512}")
+            digests.require_match()
             facts = (
                 identify(copy.partial_file.file, copy.size)
                 if copy.partial_file
@@ -74,7 +71,7 @@ def import_url(
                 problem = "may be cut off: its server does not tell its length"
                 raise BadImage(f"{url} {problem}; give its SHA-256, or download it and add the file")
             copy.keep()
-            return ImageFile(found, copy.size, url), facts
+            return ImageFile(digests.sha256, copy.size, url), facts
 
 
 def inspect_url(url: str, identify: Callable[..., Facts], *, knows_digest: bool) -> Facts | None:
@@ -89,6 +86,12 @@ def inspect_url(url: str, identify: Callable[..., Facts], *, knows_digest: bool)
         return _RemoteFile(url, knows_digest=knows_digest).facts(identify, head, length)
 
 
+def foresee_digests(url: str, *, sha256: str, sha512: str) -> list[str]:
+    """See `Digests.foresee`."""
+    with _download_errors(url), open_url(url, knows_digest=True) as answer:
+        return Digests(url, sha256=sha256, sha512=sha512).foresee(answer.read1)
+
+
 def _read_head(answer: HTTPResponse, url: str) -> bytes:
     length = answer.length
     head = answer.read(HEAD_BYTES)
@@ -100,17 +103,15 @@ def _read_head(answer: HTTPResponse, url: str) -> bytes:
 class _Copy:
     """Measures a download, and writes it to a partial file for as long as the store has space."""
 
-    def __init__(self, store: ImageStore, wanted_bytes: int) -> None:
-        self.sha256 = hashlib.sha256()
-        self.sha512 = hashlib.sha512()
+    def __init__(self, store: ImageStore, wanted_bytes: int, digests: Digests) -> None:
+        self._digests = digests
         self.size = 0
         self.partial_file: PartialFile | None = None
         with self._while_possible():
             self.partial_file = PartialFile(store, wanted_bytes)
 
     def write(self, piece: bytes) -> None:
-        self.sha256.update(piece)
-        self.sha512.update(piece)
+        self._digests.update(piece)
         self.size += len(piece)
         if self.partial_file:
             with self._while_possible():

@@ -14,7 +14,7 @@ import { button, notice } from "../ui/widgets.js";
 
 const IMPORT_MS = 6 * 3_600_000; // The API answers when it has read the whole file.
 const INSTALLER_MEMORY_MB = 2048; // A live system runs from memory.
-const UNREAD_DIGEST = "0".repeat(64);
+const HEAD_BYTES = 65_536;
 const NAME = { name: "name", label: "Name", required: true };
 const OPTIONS = [
   { name: "arch", label: "Architecture", placeholder: "detected", suggest: ["amd64", "arm64"] },
@@ -58,6 +58,13 @@ function missingFiles(error) {
   throw error;
 }
 
+/** What the API needs to tell what a file is. */
+async function headOf(file) {
+  const bytes = new Uint8Array(await file.slice(0, HEAD_BYTES).arrayBuffer());
+  const text = Array.from(bytes, (byte) => String.fromCodePoint(byte)).join("");
+  return { content: btoa(text), size_bytes: file.size };
+}
+
 function byUpload() {
   const send = idempotentPost(IMPORT_MS);
   // The fields have the names of their digests, so that the API's errors mark them.
@@ -66,7 +73,7 @@ function byUpload() {
     { name: "initrd_sha256", label: "Initramfs", type: FILE, hint: INITRD_HINT },
   ];
   async function run(values, work) {
-    const body = { ...values };
+    const body = { ...values, file_name: values.sha256.name };
     const files = new Map();
     for (const { name } of fileFields.filter((field) => values[field.name])) {
       const file = values[name];
@@ -89,11 +96,12 @@ function byUpload() {
     title: "Upload an image",
     confirm: "Upload",
     fields: [NAME, ...fileFields, ...OPTIONS],
-    async preview(values) {
-      // The digests are known only once the files have been read. The API asks for the upload after its other checks.
-      const body = { ...values, sha256: UNREAD_DIGEST, initrd_sha256: undefined };
-      if (values.name) await dryRun(["POST", "/images", body]).catch(missingFiles);
-      return el("p", "The API checks the file once it has arrived, and stores it. All namespaces can use the image.");
+    async preview({ sha256: file, initrd_sha256: initrd, ...values }) {
+      if (values.name && file) {
+        const heads = { head: await headOf(file), initrd_head: initrd && (await headOf(initrd)) };
+        await dryRun(["POST", "/images", { ...values, ...heads, file_name: file.name }]);
+      }
+      return el("p", "The API checks the rest of the file once it has arrived. All namespaces can use the image.");
     },
     run,
   };
