@@ -98,6 +98,7 @@ table(
     column("has_failed_twice", Boolean, "0", since=33),
     column("daemon_release", String(64), null=True, since=36),  # this and the next: `nodes/releases.py`
     column("refused_at", Moment, null=True, index=True, since=36),
+    column("token_lineage", JSON, null=True, since=49),  # `records/access/lineages.py`
 )
 
 table(
@@ -276,6 +277,10 @@ table(
     column("suspended", Boolean, "0", since=46),  # `records/access/suspensions.py`
     column("role", String(16), "owner", since=49),
     column("tag", TagText, null=True, since=49),
+    column("id", String(36), "", since=49),  # this and the next two: `records/access/lineages.py`
+    column("lineage", JSON, null=True, since=49),
+    column("former_lineage", JSON, null=True, since=49),
+    index("id", since=49),
     index("expires_at", since=7),
 )
 

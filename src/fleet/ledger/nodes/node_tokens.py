@@ -9,15 +9,16 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import FreshSelect, Sql
 from fleet.ledger.records import events
-from fleet.ledger.records.access import revocations
+from fleet.ledger.records.access import lineages, revocations
 from fleet.ledger.records.requests import idempotency
 from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.model.access.actor import Actor
+from fleet.model.access.maker import Maker
 
 _FROM = "FROM nodes WHERE name = :name AND state <> 'deleted'"
 READ = FreshSelect(f"SELECT token_digest, id, daemon_release {_FROM}")
 LOCK = Sql(f"SELECT token_digest, id, {{now}} AS now_us {_FROM} {{for_update}}")
-SET = Sql("UPDATE nodes SET token_digest = :token_hash WHERE id = :id")
+SET = Sql("UPDATE nodes SET token_digest = :token_hash, token_lineage = :lineage WHERE id = :id")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,14 +42,22 @@ def verify(db: Database, name: str, token_hash: str) -> TokenOwner | None:
 
 
 def store(
-    db: Database, name: str, token_hash: str, keyed: Keyed | None = None, *, by: Actor, expires_at_us: int | None = None
+    db: Database,
+    name: str,
+    token_hash: str,
+    keyed: Keyed | None = None,
+    *,
+    by: Actor,
+    maker: Maker | None = None,
+    expires_at_us: int | None = None,
 ) -> NodeTokenView | None:
     """Set or replace the token. None: the node does not exist. `expires_at_us` is stored only for retries."""
 
     def work(conn: Connection) -> NodeTokenView | None:
         if (node := LOCK.first(conn, name=name)) is None:
             return None
-        SET.run(conn, id=node["id"], token_hash=token_hash)
+        lineages.lock(conn)
+        SET.run(conn, id=node["id"], token_hash=token_hash, lineage=lineages.of_new_secret(conn, maker, by).stored)
         if node["token_digest"] != token_hash:
             revocations.add_token(conn, node["token_digest"])
         events.record(conn, "node", name, "node token made", {"replaced": bool(node["token_digest"])}, by=by)
@@ -71,7 +80,7 @@ def revoke(db: Database, name: str, *, by: Actor) -> bool | None:
         if (node := LOCK.first(conn, name=name)) is None:
             return None
         if node["token_digest"]:
-            SET.run(conn, id=node["id"], token_hash="")
+            SET.run(conn, id=node["id"], token_hash="", lineage=None)
             revocations.add_token(conn, node["token_digest"])
             events.record(conn, "node", name, "node token revoked", {}, by=by)
         return str(node["token_digest"])

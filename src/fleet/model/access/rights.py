@@ -41,7 +41,7 @@ class Rights:
 
     @classmethod
     def parse(cls, role: str, tag: str | None) -> Self:
-        return cls(Role(role), TagLimit.parse(tag) if tag else None)
+        return cls(Role(role), None if tag is None else TagLimit.parse(tag))
 
     @property
     def tag_text(self) -> str | None:

@@ -9,6 +9,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import namespace_keys
 from fleet.ledger.records.access.namespace_keys import KeySecret, KeyView
 from fleet.ledger.records.requests.idempotency import Keyed
+from fleet.model.access.descendants import Descendants
 from fleet.model.access.rights import OWNER, Rights
 from fleet.model.errors import Conflict, NoSuch
 from fleet.model.expected_values import Values
@@ -56,29 +57,41 @@ class KeyRing:
         store = partial(namespace_keys.rotate_key, grace_us=grace_seconds * 1_000_000, same_lifetime=same_lifetime)
         return self._issue(store, "rotated namespace key", name, seconds, retry_key)
 
-    def create_chosen(self, name: str, chosen: str) -> None:
+    def create_chosen(self, name: str, chosen: str, *, rights: Rights = OWNER) -> None:
         secret = self._chosen_secret(name, chosen)
-        if namespace_keys.create_key(self.db, self.namespace, name, secret, by=self.caller.by) is None:
+        created = namespace_keys.create_key(self.db, self.namespace, name, secret, rights=rights, by=self.caller.by)
+        if created is None:
             raise NoSuch("namespace")
 
     def rotate_to_chosen(self, name: str, chosen: str) -> None:
         secret = self._chosen_secret(name, chosen)
         rotated = namespace_keys.rotate_key(
-            self.db, self.namespace, name, secret, grace_us=0, same_lifetime=True, by=self.caller.by
+            self.db,
+            self.namespace,
+            name,
+            secret,
+            grace_us=0,
+            same_lifetime=True,
+            by=self.caller.by,
         )
         if rotated is None:
             raise NoSuch("key")
 
-    def delete(self, name: str, expected: Values | None = None) -> None:
-        db = self.db
-        namespace = self.namespace
-        by = self.caller.by
-        namespaces.get(db, self.caller, namespace)
-        in_file = self._is_in_file(name)
-        if not namespace_keys.delete_key(
-            db, namespace, name, keep_one=namespace == SYSTEM, tombstone=in_file, expected=expected, by=by
-        ):
+    def delete(self, name: str, expected: Values | None = None, *, with_descendants: bool = False) -> Descendants:
+        namespaces.get(self.db, self.caller, self.namespace)
+        made = namespace_keys.delete_key(
+            self.db,
+            self.namespace,
+            name,
+            with_descendants=with_descendants,
+            scope=self.caller.scope,
+            tombstone=self._is_in_file(name),
+            expected=expected,
+            by=self.caller.by,
+        )
+        if made is None:
             raise NoSuch("key")
+        return made
 
     def _is_in_file(self, name: str) -> bool:
         return self.namespace == SYSTEM and name.startswith(FILE_KEY_PREFIX)

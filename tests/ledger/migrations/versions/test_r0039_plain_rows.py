@@ -3,10 +3,8 @@
 import json
 from collections.abc import Iterator
 from contextlib import closing
-from typing import Any
 
 import pytest
-from sqlalchemy import JSON, MetaData, String, Table
 
 from fleet.ledger.capacity import gpus
 from fleet.ledger.capacity.gpus import GpuPool
@@ -21,19 +19,10 @@ from fleet.model.access.reach import Reach
 from fleet.model.access.rights import VIEWER
 from fleet.model.domains.domain import MigrationEndpoint
 from fleet.model.tasks.task import TaskKind
-from tests.support.ledger.fleet_setup import execute, rows
+from tests.support.ledger.fleet_setup import rows
+from tests.support.ledger.old_rows import insert
 
 GUEST = {"namespace": "lab", "cpus": 1, "memory_mb": 64, "disk_gb": 1}
-
-
-def insert(db: Database, table: str, **values: Any) -> None:
-    """Insert a row in the table's present form. Required columns without a value get an empty one."""
-    for column in Table(table, MetaData(), autoload_with=db.migration_engine).columns:
-        if not column.nullable and column.server_default is None and column.name not in values:
-            is_document = isinstance(column.type, JSON) or str(column.type).startswith("LONGTEXT")
-            values[column.name] = {} if is_document else "" if isinstance(column.type, String) else 0
-    stored = {name: json.dumps(value) if isinstance(value, dict | list) else value for name, value in values.items()}
-    execute(db, f"INSERT INTO {table} ({', '.join(stored)}) VALUES (:{', :'.join(stored)})", **stored)
 
 
 def add_keys(db: Database) -> None:
@@ -109,7 +98,7 @@ def upgrade_twice(db: Database) -> None:
 
 
 def check_keys(db: Database) -> None:
-    listed = {key.name: key.read_only for key in namespace_keys.listing(db, Reach("lab"), 10)}
+    listed = {key.name: key.read_only for key in namespace_keys.listing(db, "lab", 10)}
     assert listed == {"both": False, "reader": True, "was-both": True, "writer": False}
     secrets = namespace_keys.credentials(db, "lab", "reader")
     assert [(secret.key_hash, secret.created_at_us, secret.selector, secret.rights) for secret in secrets] == [

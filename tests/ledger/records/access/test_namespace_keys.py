@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
@@ -207,46 +206,29 @@ def test_key_events_record_actor_and_lifetime(db: Database) -> None:
 
     on = {"by": ACTOR, "on": "tenant"}
     assert events(db, "namespace created") == [on]
-    assert events(db, "key created") == [{"key": "k", "lifetime_seconds": 60, **on}]
-    assert events(db, "key rotated") == [{"key": "k", "lifetime_seconds": 60, "grace_seconds": 5, **on}]
+    assert events(db, "key created") == [{"key": "k", "role": "owner", "lifetime_seconds": 60, **on}]
+    assert events(db, "key rotated") == [
+        {"key": "k", "role": "owner", "lifetime_seconds": 60, "grace_seconds": 5, **on}
+    ]
     assert events(db, "key replaced") == [{"key": "k", **on}]
     assert events(db, "key deleted") == [{"key": "k", **on}]
     assert events(db, "namespace deleted") == [on]
 
 
-def test_keep_one_protects_last_usable_key(db: Database) -> None:
-    make(db, "short", seconds=1)
-    make(db, "k")
-    wait_until(lambda: namespace_keys.listing(db, "tenant", 10)[1].expired, seconds=10, what="the key expires")
+def test_only_a_usable_key_of_the_admin_counts_as_its_last(db: Database) -> None:
+    namespaces.ensure(db, "system")
+    for name, lifetime_us in {"expired": 0, "suspended": None, "k": None}.items():
+        namespace_keys.create_key(db, "system", name, KeySecret(name, lifetime_us), by=ACTOR)
+    fleet_setup.execute(db, "UPDATE namespace_keys SET suspended = 1 WHERE name = 'suspended'")
+    make(db)
 
-    with pytest.raises(Conflict, match="key k is the last usable one of namespace tenant; create another one first"):
-        namespace_keys.delete_key(db, "tenant", "k", keep_one=True, by=ACTOR)
+    with pytest.raises(Conflict, match="key k is the last usable one of namespace system; create another one first"):
+        namespace_keys.delete_key(db, "system", "k", by=ACTOR)
 
-    assert list(secrets_of(db)) == ["hash of k"]
     assert events(db, "key deleted") == []
-    assert namespace_keys.delete_key(db, "tenant", "short", keep_one=True, by=ACTOR)
-    make(db, "another")
-    assert namespace_keys.delete_key(db, "tenant", "k", keep_one=True, by=ACTOR)
-    assert not namespace_keys.delete_key(db, "tenant", "k", keep_one=True, by=ACTOR)
-    assert namespace_keys.delete_key(db, "tenant", "another", by=ACTOR), "other namespaces may be without a key"
-
-
-def test_one_of_two_concurrently_deleted_keys_remains(maria: Database) -> None:
-    namespaces.ensure(maria, "admins")
-    for _ in range(10):
-        for name in ("a", "b"):
-            namespace_keys.replace_key(maria, "admins", name, f"hash of {name}", by=ACTOR)
-
-        def delete(name: str) -> bool:
-            try:
-                return namespace_keys.delete_key(maria, "admins", name, keep_one=True, by=ACTOR)
-            except Conflict:
-                return False
-
-        with ThreadPoolExecutor(2) as threads:
-            gone = list(threads.map(delete, ("a", "b")))
-        assert sorted(gone) == [False, True]
-        assert len(namespace_keys.listing(maria, "admins", 10)) == 1
+    assert namespace_keys.delete_key(db, "system", "expired", by=ACTOR)
+    assert not namespace_keys.delete_key(db, "system", "expired", by=ACTOR)
+    assert namespace_keys.delete_key(db, "tenant", "k", by=ACTOR), "other namespaces may be without a key"
 
 
 @pytest.mark.parametrize("lifetime_us", [None, 9000 * SECOND])

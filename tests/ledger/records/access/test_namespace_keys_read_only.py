@@ -45,17 +45,6 @@ def test_name_is_taken_for_the_other_kind_until_the_key_expires(db: Database, re
     assert listed(db) == [("k", not read_only)]
 
 
-def test_read_only_key_is_not_the_last_one(db: Database) -> None:
-    make(db, "reader", read_only=True)
-    make(db, "writer", read_only=False)
-
-    with pytest.raises(Conflict, match="key writer is the last usable one"):
-        namespace_keys.delete_key(db, "tenant", "writer", keep_one=True, by=FLEET)
-    execute(db, "UPDATE namespace_keys SET expires_at = 1 WHERE name = 'writer'")
-
-    assert namespace_keys.delete_key(db, "tenant", "reader", keep_one=True, by=FLEET)
-
-
 def test_rotation_gives_neither_secret_more_rights(db: Database) -> None:
     make(db, "k", read_only=True)
 

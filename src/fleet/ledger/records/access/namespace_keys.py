@@ -4,6 +4,7 @@ If the reply to a COMMIT is lost, a locking read waits for that transaction and 
 key identifies the write.
 """
 
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from typing import Any, Final, NamedTuple
 
@@ -12,15 +13,19 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import FreshSelect, Sql
 from fleet.ledger.records import events
-from fleet.ledger.records.access import namespaces, revocations
+from fleet.ledger.records.access import descendants, lineages, revocations
+from fleet.ledger.records.access.lineages import Lineage
 from fleet.ledger.records.access.revocations import AT_ONCE, Kind, Revocation
 from fleet.ledger.records.requests import idempotency
 from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.model.access.actor import RECONCILER, Actor
+from fleet.model.access.descendants import Descendants
+from fleet.model.access.maker import Maker
 from fleet.model.access.rights import OWNER, Rights, Role
 from fleet.model.base.timestamps import iso
 from fleet.model.errors import Conflict
 from fleet.model.expected_values import Values, require_as_expected
+from fleet.names import SYSTEM, qualified
 
 EXPIRED_KEPT_SECONDS: Final = 7 * 86_400
 """How long an expired key is still listed; then the reconciler removes it."""
@@ -28,7 +33,7 @@ EXPIRED_KEPT_SECONDS: Final = 7 * 86_400
 _NAMED = "namespace = :namespace AND name = :name"
 _SELECT = """
     SELECT name, key_hash, role, tag, suspended, created_at, expires_at, expires_at <= {now} AS expired,
-        former_hash, former_created_at,
+        id, lineage, former_hash, former_created_at,
         CASE WHEN former_ends_at > {now} THEN former_ends_at END AS former_ends_at
     FROM namespace_keys
 """
@@ -50,28 +55,25 @@ _EXPIRY = """
     ELSE {now} + :lifetime_us END
 """
 INSERT = Sql(f"""
-    INSERT INTO namespace_keys (namespace, name, key_hash, role, tag, created_at, expires_at)
-    VALUES (:namespace, :name, :key_hash, :role, :tag, {{now}}, {_EXPIRY})
+    INSERT INTO namespace_keys (namespace, name, id, lineage, key_hash, role, tag, created_at, expires_at)
+    VALUES (:namespace, :name, :id, :lineage, :key_hash, :role, :tag, {{now}}, {_EXPIRY})
 """)
 ROTATE = Sql(f"""
-    UPDATE namespace_keys SET key_hash = :key_hash, selector = :selector, created_at = {{now}},
-        expires_at = {_EXPIRY}, former_hash = '', former_created_at = NULL, former_ends_at = NULL, suspended = 0
+    UPDATE namespace_keys SET key_hash = :key_hash, selector = :selector, lineage = :lineage, created_at = {{now}},
+        expires_at = {_EXPIRY}, suspended = 0,
+        former_hash = '', former_created_at = NULL, former_ends_at = NULL, former_lineage = NULL
     WHERE {_NAMED}
 """)
 KEEP_FORMER = Sql(f"""
-    UPDATE namespace_keys SET former_hash = :key_hash, former_created_at = :created_at, former_ends_at = :ends_at
+    UPDATE namespace_keys SET former_hash = :key_hash, former_created_at = :created_at, former_ends_at = :ends_at,
+        former_lineage = :lineage
     WHERE {_NAMED}
 """)
 DELETE = Sql(f"DELETE FROM namespace_keys WHERE {_NAMED}")
 DELETE_EXPIRED = Sql(f"DELETE FROM namespace_keys WHERE {_NAMED} AND expires_at <= {{now}} - :age_us")
 REPLACE_KEY = Sql("""
-    REPLACE INTO namespace_keys (namespace, name, key_hash, created_at, expires_at)
-    VALUES (:namespace, :name, :key_hash, {now}, NULL)
-""")
-OTHER_USABLE_KEYS = Sql("""
-    SELECT COUNT(*) FROM namespace_keys
-    WHERE namespace = :namespace AND name <> :name AND role = 'owner' AND suspended = 0
-        AND (expires_at IS NULL OR expires_at > {now})
+    REPLACE INTO namespace_keys (namespace, name, id, lineage, key_hash, created_at, expires_at)
+    VALUES (:namespace, :name, :id, :lineage, :key_hash, {now}, NULL)
 """)
 # Tombstones share the `config` table with the secrets, under names that no listing shows.
 _TOMBSTONE: Final = "secret.revoked."
@@ -92,6 +94,8 @@ class KeyView:
     role: str = Role.OWNER
     tag: str | None = None
     suspended: bool = False
+    made_by: str | None = None
+    maker_deleted: bool = False
 
     @property
     def read_only(self) -> bool:
@@ -135,7 +139,7 @@ class Credential(NamedTuple):
 
 def listing(db: Database, namespace: str, limit: int, after: str = "") -> list[KeyView]:
     with db.read() as conn:
-        return [_key_view(namespace, row) for row in PAGE.run(conn, namespace=namespace, limit=limit, after=after)]
+        return _key_views(conn, namespace, PAGE.run(conn, namespace=namespace, limit=limit, after=after).all())
 
 
 def create_key(
@@ -145,6 +149,7 @@ def create_key(
     secret: KeySecret,
     *,
     rights: Rights = OWNER,
+    maker: Maker | None = None,
     keyed: Keyed | None = None,
     by: Actor,
 ) -> KeyView | None:
@@ -152,13 +157,15 @@ def create_key(
     where = {"namespace": namespace, "name": name}
 
     def work(conn: Connection) -> KeyView | None:
-        if not namespaces.TOUCH.run(conn, name=namespace).rowcount:
+        if not lineages.lock(conn, namespace):
             return None
+        lineage = lineages.of_new_secret(conn, maker, by)
         DELETE_EXPIRED.run(conn, where, age_us=0)
         if LOCK.run(conn, where).first() is not None:
             advice = "rotate it for a new secret, or delete it first"
             raise Conflict(f"namespace {namespace} already has a key named {name}; {advice}", state="exists")
-        INSERT.run(conn, where | secret._asdict(), role=rights.role.value, tag=rights.tag_text)
+        values = secret._asdict() | {"id": lineages.new_key_id(), "lineage": lineage.stored}
+        INSERT.run(conn, where | values, role=rights.role.value, tag=rights.tag_text)
         return _record(conn, where, "key created", keyed, by)
 
     return db.unit(work, on_lost=lambda: _read_key_back(db, where, secret.key_hash))
@@ -172,6 +179,7 @@ def rotate_key(
     *,
     grace_us: int,
     same_lifetime: bool,
+    maker: Maker | None = None,
     keyed: Keyed | None = None,
     by: Actor,
 ) -> KeyView | None:
@@ -182,7 +190,7 @@ def rotate_key(
     where = {"namespace": namespace, "name": name}
 
     def work(conn: Connection) -> KeyView | None:
-        old = LOCK.run(conn, where).first() if namespaces.TOUCH.run(conn, name=namespace).rowcount else None
+        old = LOCK.run(conn, where).first() if lineages.lock(conn, namespace) else None
         if old is None:
             return None
         if grace_us and old.former_ends_at is not None:
@@ -193,12 +201,14 @@ def rotate_key(
         values = secret._asdict()
         if same_lifetime:
             values["lifetime_us"] = None if old.expires_at is None else old.expires_at - old.created_at
-        ROTATE.run(conn, where | values)
+        lineage = lineages.of_new_secret(conn, maker, by, key_id=old.id)
+        ROTATE.run(conn, where | values, lineage=lineage.stored)
         ends_at = AT_ONCE
         if grace_us and not (old.expired or old.suspended):
             new = GET.run(conn, where).one()
             ends_at = min(end for end in (new.created_at + grace_us, old.expires_at, new.expires_at) if end is not None)
-            KEEP_FORMER.run(conn, where, key_hash=old.key_hash, created_at=old.created_at, ends_at=ends_at)
+            former = {"key_hash": old.key_hash, "created_at": old.created_at, "lineage": old.lineage}
+            KEEP_FORMER.run(conn, where | former, ends_at=ends_at)
         revocations.add_key(conn, old, ends_at)
         return _record(conn, where, "key rotated", keyed, by, grace_seconds=grace_us // 1_000_000)
 
@@ -209,12 +219,13 @@ def replace_key(db: Database, namespace: str, name: str, key_hash: str, *, by: A
     """Store the key of an `ADMIN_KEY_FILE`. It never expires, and replaces any key of that name."""
 
     def work(conn: Connection) -> None:
-        namespaces.TOUCH.run(conn, name=namespace)
+        lineages.lock(conn, namespace)
         old = GET.run(conn, namespace=namespace, name=name).first()
         if old is not None and old.key_hash != key_hash:
             revocations.add_key(conn, old)
             revocations.add(conn, [Revocation(Kind.REPLACED_FILE_KEY, old.key_hash)])
-        REPLACE_KEY.run(conn, namespace=namespace, name=name, key_hash=key_hash)
+        key_id = lineages.new_key_id() if old is None else old.id  # it keeps its descendants, as in a rotation
+        REPLACE_KEY.run(conn, namespace=namespace, name=name, id=key_id, lineage=Lineage(by).stored, key_hash=key_hash)
         events.record(conn, "namespace", namespace, "key replaced", {"key": name}, by=by)
 
     db.unit(work)
@@ -225,39 +236,43 @@ def delete_key(
     namespace: str,
     name: str,
     *,
-    keep_one: bool = False,
+    with_descendants: bool = False,
+    scope: str | None = None,
     tombstone: bool = False,
     expected: Values | None = None,
     by: Actor,
-) -> bool:
-    """Return False if the key does not exist.
-
-    `keep_one` protects the last usable key that is not read-only. `tombstone` keeps the key's hash.
-    """
+) -> Descendants | None:
+    """Return what the key has made in `scope`, or None if the key does not exist. `tombstone` keeps its hash."""
     where = {"namespace": namespace, "name": name}
-    hashes: list[str] = []
+    attempts: list[tuple[str, Descendants]] = []
 
-    def work(conn: Connection) -> bool:
-        if keep_one:
-            namespaces.TOUCH.run(conn, name=namespace)
+    def work(conn: Connection) -> Descendants | None:
+        lineages.lock(conn, namespace)
         row = LOCK.run(conn, where).first()
         if row is None:
-            return False
+            return None
         require_as_expected(expected, {"created_at": iso(row.created_at)})
-        is_usable = row.role == Role.OWNER and not (row.expired or row.suspended)
-        if keep_one and is_usable and not OTHER_USABLE_KEYS.run(conn, where).scalar_one():
-            advice = "create another one first, without --read-only"
-            raise Conflict(f"key {name} is the last usable one of namespace {namespace}; {advice}", state="last_key")
+        if namespace == SYSTEM:
+            descendants.require_admin_key_besides(conn, [name], "create another one first, with the role owner")
         DELETE.run(conn, where)
         revocations.add_key(conn, row)
         if tombstone:
             add_tombstone(conn, row.key_hash)
             revocations.add(conn, [Revocation(Kind.DELETED_FILE_KEY, row.key_hash)])
         events.record(conn, "namespace", namespace, "key deleted", {"key": name}, by=by)
-        hashes.append(row.key_hash)
-        return True
+        made = descendants.find(conn, row.id, scope)
+        if with_descendants:
+            descendants.delete(conn, made.keys, ancestor_name=qualified(namespace, name), by=by)
+        attempts.append((row.key_hash, made))
+        return made
 
-    return db.unit(work, on_lost=lambda: True if hashes and not _read_key_back(db, where, hashes[-1]) else None)
+    def committed() -> Descendants | None:
+        if not attempts:
+            return None
+        key_hash, made = attempts[-1]
+        return None if _read_key_back(db, where, key_hash) else made
+
+    return db.unit(work, on_lost=committed)
 
 
 def add_tombstone(conn: Connection, key_hash: str) -> None:
@@ -322,9 +337,11 @@ def _record(
     conn: Connection, where: dict[str, str], message: str, keyed: Keyed | None, by: Actor, **more: int
 ) -> KeyView:
     """Write the event and the idempotent answer for a key that was just stored."""
-    key = _key_view(where["namespace"], GET.run(conn, where).one())
+    (key,) = _key_views(conn, where["namespace"], GET.run(conn, where).all())
     seconds = None if key.expires_at_us is None else (key.expires_at_us - key.created_at_us) // 1_000_000
-    payload = {"key": key.name, "lifetime_seconds": seconds, **more}
+    payload = {"key": key.name, "role": key.role, "lifetime_seconds": seconds, **more}
+    if key.tag is not None:
+        payload["tag"] = key.tag
     if key.read_only:
         payload["read_only"] = True
     events.record(conn, "namespace", key.namespace, message, payload, by=by)
@@ -333,21 +350,28 @@ def _record(
 
 
 def _read_key_back(db: Database, where: dict[str, str], key_hash: str) -> KeyView | None:
-    row = db.unit(lambda conn: LOCK.run(conn, where).first())
-    if row is None or row.key_hash != key_hash:
-        return None
-    return _key_view(where["namespace"], row)
+    def work(conn: Connection) -> list[KeyView]:
+        return _key_views(conn, where["namespace"], [row for row in LOCK.run(conn, where) if row.key_hash == key_hash])
+
+    return next(iter(db.unit(work)), None)
 
 
-def _key_view(namespace: str, row: Any) -> KeyView:
-    return KeyView(
-        namespace=namespace,
-        name=row.name,
-        created_at_us=row.created_at,
-        expires_at_us=row.expires_at,
-        expired=bool(row.expired),
-        former_ends_at_us=row.former_ends_at,
-        role=row.role,
-        tag=row.tag,
-        suspended=bool(row.suspended),
-    )
+def _key_views(conn: Connection, namespace: str, rows: Sequence[Any]) -> list[KeyView]:
+    lineages_of_rows = [Lineage.parse(row.lineage) for row in rows]
+    deleted = lineages.deleted_among(conn, [lineage.ancestors[0] for lineage in lineages_of_rows if lineage.ancestors])
+    return [
+        KeyView(
+            namespace=namespace,
+            name=row.name,
+            created_at_us=row.created_at,
+            expires_at_us=row.expires_at,
+            expired=bool(row.expired),
+            former_ends_at_us=row.former_ends_at,
+            role=row.role,
+            tag=row.tag,
+            suspended=bool(row.suspended),
+            made_by=lineage.made_by,
+            maker_deleted=bool(lineage.ancestors) and lineage.ancestors[0] in deleted,
+        )
+        for row, lineage in zip(rows, lineages_of_rows, strict=True)
+    ]
