@@ -17,6 +17,7 @@ from fleet.model.domains.domain_spec import DomainSpec
 from fleet.model.domains.driver_errors import Fault, HypervisorError
 from fleet.model.domains.guest_info import GuestInfo
 from fleet.model.hardware.hardware import Assignment
+from fleet.model.instances.protection import Protector
 from tests.hypervisor.libvirt_driver import TEST_DRIVER, load_binding, open_driver, remove_domains
 
 SPEC = DomainSpec(uuid="8d1c7b1e-0000-4000-8000-000000000001", name="web", cpus=2, memory_mb=64, disk_gb=10)
@@ -67,6 +68,7 @@ def test_new_record_outlives_stop_and_start_and_a_repeated_create(reopen: Reopen
     spec = replace(SPEC, namespace="ci", request={"tags": {"old": ""}, "region": "eu"}, revision=0, starts=runs)
     tags = {"role": '<db> & "ü"'}
     record = DomainRecord(name="db", request={"tags": tags}, revision=7, protected=True, user_data_sha256="ab" * 32)
+    record = replace(record, protected_by=Protector.OWNER)
     driver.create(spec)
 
     driver.write_record(SPEC.uuid, record)
@@ -78,6 +80,7 @@ def test_new_record_outlives_stop_and_start_and_a_repeated_create(reopen: Reopen
         (domain,) = reopen().domains()
         assert (domain.name, domain.revision, domain.protected, domain.user_data_sha256) == ("db", 7, True, "ab" * 32)
         assert (domain.request["tags"], domain.request["namespace"], domain.disk_gb) == (tags, "ci", 10)
+        assert domain.protected_by is Protector.OWNER
         assert "region" not in domain.request
         driver.stop(SPEC.uuid, force=True)
         driver.start(SPEC.uuid)

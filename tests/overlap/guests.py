@@ -91,6 +91,7 @@ class Guest:
             request={**self.spec.request, "namespace": self.spec.namespace},
             revision=self.spec.revision,
             protected=self.spec.protected,
+            protected_by=self.spec.protected_by,
             disk_ids=self.spec.disk_ids,
             hardware=self.spec.hardware,
             rescue=self.rescue if self.is_in_rescue else None,

@@ -19,6 +19,7 @@ from fleet.model.expected_values import Expected
 from fleet.model.guest_devices import DiskBus, GuestFirmware, GuestOs, NicModel
 from fleet.model.hardware.hardware import Assignment
 from fleet.model.input_errors import invalid
+from fleet.model.instances.protection import Protector
 from fleet.model.instances.update import affinity_of, shown_keep
 from fleet.model.lifecycle import InstanceState, Origin, RestartPolicy
 from fleet.model.networks.interfaces import interfaces_of
@@ -142,6 +143,7 @@ class InstanceAnswer(ResponseModel):
     notes: str = source("request.notes", "", "Free text")
     metadata: dict[str, Any]
     protected: bool = Field(description="It cannot be deleted, rebuilt or restored")
+    protected_by: Protector | None = Field(description="Only the admin lifts the admin's protection")
     placement: PlacementAnswer = source("request.placement", PlacementAnswer())
     placement_rules: Annotated[list[dict[str, Any]], DocumentedAs(list[RuleShape])] = source(
         "request.placement_rules", []

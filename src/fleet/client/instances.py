@@ -479,6 +479,11 @@ class Instances:
         timeout = DISK_WAIT_SECONDS if waits_for_copy else WAIT_SECONDS
         return Accepted(self._session, answer, _name_of(instance), timeout, goals.require_deleted)
 
+    def preview_delete(self, instance: InstanceReference) -> Sequence[str]:
+        """Raise what `delete` would raise, or return its warnings, such as when snapshots expire. Nothing changes."""
+        answer = self._session.request("DELETE", instance_path(instance), query={"dry_run": True})
+        return list(answer["warnings"])
+
     def wait_for_address(self, instance: InstanceReference, timeout: float = WAIT_SECONDS) -> Instance:
         """Return the instance once `known_addresses` has one."""
         return waiting.for_address(self._session, self.get(instance).uuid, timeout)

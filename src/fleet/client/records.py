@@ -110,6 +110,7 @@ class Instance(Record):
     notes: str = ""
     metadata: dict[str, Any]
     protected: bool
+    protected_by: str | None = None  # `admin` or `owner`
     placement: Placement
     placement_rules: list[dict[str, Any]]
     affinity: dict[str, Any] | None
@@ -332,6 +333,7 @@ class SnapshotPolicy(Record):
     zone: str
     opens_at: datetime | None
     closes_at: datetime | None
+    exception: str | None = None  # `undecided` or `accepted`, if it is weaker than the cluster's
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -349,6 +351,14 @@ class GuestCoverage(Record):
     coverage: str
     cover: str
     last_good: LastGoodSnapshot | None
+    exception: str | None = None
+
+
+@dataclass(frozen=True, kw_only=True)
+class DecidedExceptions(Record):
+    namespace: str
+    policy: bool  # whether the decision has concerned the namespace's policy
+    instances: list[str]  # the names of those that it has concerned
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -398,6 +408,8 @@ class Snapshot(Record):
     freeze_problem: str | None  # why the guest's agent did not freeze the file systems
     scheduled: bool
     rotating: bool
+    required: bool = False  # by the cluster's policy, so only the admin can delete it
+    expires_at: datetime | None = None
     operation_id: str
     created_at: datetime
     taken_at: datetime | None
@@ -679,6 +691,7 @@ class GuestBackups(Record):
     summary: str
     uncovered: int
     overdue: int
+    weaker: int = 0
     waiting: int
     covered: int
 

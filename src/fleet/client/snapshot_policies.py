@@ -3,8 +3,8 @@
 import builtins
 from typing import Any, TypedDict, Unpack
 
-from fleet.client.records import GuestCoverage, SnapshotPolicy
-from fleet.client.routes import expecting
+from fleet.client.records import DecidedExceptions, GuestCoverage, SnapshotPolicy
+from fleet.client.routes import expecting, without_none
 from fleet.client.session import Session
 
 
@@ -40,3 +40,13 @@ class SnapshotPolicies:
         """List each guest with its last good snapshot, the uncovered ones first."""
         found = self._session.iterate("/snapshot-coverage", namespace=namespace, limit=limit)
         return [GuestCoverage.of(document) for document in found]
+
+    def accept_exceptions(self, *, namespace: str | None = None, instance: str | None = None) -> DecidedExceptions:
+        """Accept what is weaker than the cluster's policy, in a namespace or of the instance with this uuid."""
+        body = without_none(namespace=namespace, instance=instance)
+        return DecidedExceptions.of(self._session.request("POST", "/snapshot-exceptions/accept", body))
+
+    def end_exceptions(self, *, namespace: str | None = None, instance: str | None = None) -> DecidedExceptions:
+        """Replace what is weaker than the cluster's policy with that policy. No snapshot is deleted."""
+        body = without_none(namespace=namespace, instance=instance)
+        return DecidedExceptions.of(self._session.request("POST", "/snapshot-exceptions/end", body))

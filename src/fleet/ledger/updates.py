@@ -39,13 +39,22 @@ from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instance_queries import instance_names, watches
 from fleet.ledger.records.instances import InstanceView
-from fleet.ledger.records.snapshots import snapshot_schedules, unsaved_guests
+from fleet.ledger.records.snapshots import snapshot_policies, snapshot_schedules, unsaved_guests
 from fleet.model.access.actor import FLEET, Actor
+from fleet.model.access.permissions import Permission
 from fleet.model.capacity.admission import Busy, Charge
 from fleet.model.domains.domain import DomainRecord
-from fleet.model.domains.newer_record import DESTRUCTIVE_KINDS, REVISION_MAX, is_later, request_with, with_later_updates
-from fleet.model.errors import Conflict, NoSuch
+from fleet.model.domains.newer_record import (
+    DESTRUCTIVE_KINDS,
+    REVISION_MAX,
+    has_stronger_protection,
+    is_later,
+    request_with,
+    with_later_updates,
+)
+from fleet.model.errors import Conflict, Forbidden, NoSuch
 from fleet.model.expected_values import Values, require_unchanged
+from fleet.model.instances.protection import Protector, protector_of
 from fleet.model.instances.stored_request import StoredRequest, without_fields
 from fleet.model.instances.update import (
     PLACEMENT_FIELDS,
@@ -66,6 +75,7 @@ from fleet.model.rate_limits import LIMIT_FIELDS, require_enforceable
 from fleet.model.request import parse_stored_request
 from fleet.model.scheduling.affinity import DEPRECATED_EVENT, parse_affinity
 from fleet.model.scheduling.neighbour_rules import Break
+from fleet.model.snapshots.snapshot_minimum import GuestChoices
 from fleet.placement.rules import Constraints, pin_constraint
 
 UPDATED = "instance updated"
@@ -76,7 +86,7 @@ RECORD_TAKEN = "record taken from the domain"
 
 LOCK = Sql("SELECT revision FROM instances WHERE uuid = :uuid {for_update}")
 WRITE = Sql(f"""
-    UPDATE instances SET name = :name, request = :request, protected = :protected,
+    UPDATE instances SET name = :name, request = :request, protected = :protected, protected_by = :protected_by,
         revision = {instances.NEXT_REVISION}, updated_at = {{now}}
     WHERE uuid = :uuid
 """)
@@ -115,6 +125,7 @@ class UpdateResult:
     own_breaks: Sequence[str] = ()  # its new constraints that do not hold on its node
     neighbour_breaks: Sequence[Break] = ()
     event: Record | None = None  # None: nothing was written
+    is_exception: bool = False  # the admin has taken it below the cluster's snapshot policy
 
     @property
     def breaks_constraints(self) -> bool:
@@ -137,10 +148,12 @@ def update(
     with_rules: bool,
     by: Actor,
     reset_id: str = "",
+    may_waive: bool = False,
 ) -> UpdateResult | Busy | Outdated:
     """Write the update, unless it is a dry run, changes nothing, or breaks a constraint without `force`.
 
     `with_rules` is false under `AFFINITY_MATCHING=preferred`. After `Busy` or `Outdated`, try again.
+    `may_waive`: the caller has the permission `WAIVE_SAFEGUARDS`.
     """
 
     def work(conn: Connection) -> UpdateResult:
@@ -154,8 +167,17 @@ def update(
         before, held = _lock_instance(conn, uuid, node_ids)
         if seen is not None and seen.request != before.request:
             raise Rollback(Outdated("instance"))
-        result = _changed(before, wanted, interfaces, reset_id)
+        result = _changed(before, wanted, interfaces, reset_id, may_waive=may_waive)
         require_unchanged(wanted.expected, _shown(before), _shown(result.after))
+        if not {"snapshot_policy", *SCHEDULE_FIELDS}.isdisjoint(result.changed):
+            is_exception = snapshot_policies.require_minimum(
+                conn,
+                namespace,
+                GuestChoices.of(before.request),
+                GuestChoices.of(result.after.request),
+                may_waive=may_waive,
+            )
+            result = replace(result, is_exception=is_exception)
         if "name" in result.changed:
             instance_names.require_free(conn, namespace, wanted.name)
         if any(name in InterfaceUpdate.model_fields for name in result.changed):
@@ -263,7 +285,7 @@ def is_behind(source: Source, instance: InstanceView, record: DomainRecord) -> b
     """Whether the domain records something that the ledger has lost."""
     if is_later(record, instance.revision):
         return True
-    if instance.protected or not record.protected:
+    if not has_stronger_protection(record, protected=instance.protected, protected_by=instance.protected_by):
         return False
     # Any change after a restore gives the ledger the later revision. But only a user ends a protection.
     changed_at = PROTECTION_CHANGED_AT.scalar(source, uuid=instance.uuid)
@@ -284,7 +306,8 @@ def take_record(db: Database, uuid: str, record: DomainRecord) -> bool:
             return False  # its worker recognizes outdated work by the old revision
         takes_all = is_later(record, before.revision)
         taken = _merged(conn, before, record) if takes_all else record
-        after = replace(before, protected=taken.protected)
+        protector = protector_of(taken.protected_by or before.protected_by, protected=taken.protected)
+        after = replace(before, protected=taken.protected, protected_by=protector)
         if takes_all:
             after = replace(after, name=taken.name, request=request_with(before.request, taken))
         result = UpdateResult(before=before, after=after, changed=_differing(before, after))
@@ -316,7 +339,8 @@ def _merged(conn: Connection, instance: InstanceView, record: DomainRecord) -> D
     changed = {name for names in later_updates for name in json.loads(names)}
     if instance.protected and since > NOW.scalar(conn):  # the clock has stepped back, so no time says which is newer
         changed.add("protected")
-    present = replace(record, name=instance.name, request=instance.request, protected=instance.protected)
+    present = replace(record, name=instance.name, request=instance.request)
+    present = replace(present, protected=instance.protected, protected_by=instance.protected_by)
     return with_later_updates(record, present, changed)
 
 
@@ -359,30 +383,50 @@ def _require_no_rebuild(conn: Connection, instance: InstanceView) -> None:
 
 
 def _changed(
-    before: InstanceView, wanted: InstanceUpdate, interfaces: StoredRequest | None, reset_id: str
+    before: InstanceView,
+    wanted: InstanceUpdate,
+    interfaces: StoredRequest | None,
+    reset_id: str,
+    *,
+    may_waive: bool = False,
 ) -> UpdateResult:
     request = wanted.applied_to(before.request, reset_id)
     if interfaces is not None:
         request = without_fields(request, STORED_FIELDS)
         request |= interfaces
-    after = replace(
-        before,
-        name=wanted.name or before.name,
-        request=request,
-        protected=wanted.protected if "protected" in wanted.model_fields_set else before.protected,
-    )
+    after = replace(before, name=wanted.name or before.name, request=request)
+    if "protected" in wanted.model_fields_set:
+        after = _with_protection(after, protected=wanted.protected, may_waive=may_waive)
     changed = _differing(before, after)
     return UpdateResult(before=before, after=after if changed else before, changed=changed)
 
 
+def _with_protection(instance: InstanceView, *, protected: bool, may_waive: bool) -> InstanceView:
+    """The admin takes over an owner's protection, but an owner never the admin's."""
+    if instance.protected and instance.protected_by is not Protector.OWNER and not may_waive:
+        if protected:
+            return instance
+        detail = f"the admin has protected instance {instance.name}, so only the admin can lift that"
+        raise Forbidden(detail, permission=Permission.WAIVE_SAFEGUARDS)
+    protector = Protector.ADMIN if may_waive else Protector.OWNER
+    return replace(instance, protected=protected, protected_by=protector if protected else None)
+
+
 def _differing(before: InstanceView, after: InstanceView) -> list[str]:
     old = _values(before)
+    if before.protected != after.protected:  # the holder then goes without saying
+        old = {**old, "protected_by": after.protected_by}
     as_text = partial(json.dumps, sort_keys=True)  # to Python, 1 equals True
     return [name for name, value in _values(after).items() if as_text(value) != as_text(old[name])]
 
 
 def _values(instance: InstanceView) -> Mapping[str, Any]:
-    return {"name": instance.name, "protected": instance.protected, **changeable_values(instance.request)}
+    return {
+        "name": instance.name,
+        "protected": instance.protected,
+        "protected_by": instance.protected_by,
+        **changeable_values(instance.request),
+    }
 
 
 def _shown(instance: InstanceView) -> Values:
@@ -429,7 +473,8 @@ def _own_breaks(
 def _write(conn: Connection, result: UpdateResult, new_events: Sequence[Event]) -> None:
     after = result.after
     batch = Batch(conn)
-    WRITE.into(batch, uuid=after.uuid, name=after.name, request=to_json(after.request), protected=after.protected)
+    protection = {"protected": after.protected, "protected_by": after.protected_by}
+    WRITE.into(batch, protection, uuid=after.uuid, name=after.name, request=to_json(after.request))
     if "tags" in result.changed:
         DELETE_TAGS.into(batch, uuid=after.uuid)
         for tag, value in after.tags.items():

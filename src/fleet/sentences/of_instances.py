@@ -226,9 +226,13 @@ SENTENCES: Final[Mapping[str, Sentence]] = {
         "The disks were replaced with the snapshot[ {name}]" + _OF_OTHER,
     ),
     "snapshot left the rotation": "The schedule keeps the snapshot[ {name}] as its last copy of {disks:list|a disk}",
+    "snapshots will expire": "The guest's snapshots from the cluster's policy will expire[ on {expires_on}]",
+    "snapshot exception accepted": "Snapshots below the cluster's policy were accepted",
     "snapshot imported": "The snapshot[ {name}] was imported[ ({size_bytes:bytes})]",
     "snapshot deleted": with_phrase(
-        "The snapshot[ {name}] was deleted[ {phrase}]", "reason", {"rotation": "to make way for a newer one"}
+        "The snapshot[ {name}] was deleted[ {phrase}]",
+        "reason",
+        {"rotation": "to make way for a newer one", "expiry": "when it expired, after the delete of its guest"},
     ),
     "snapshot damaged": "A damaged file in the store spoils {names:list|snapshots}",
     "snapshot repaired": "A damaged file of {names:list|snapshots} is sound again",

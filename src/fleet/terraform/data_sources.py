@@ -34,6 +34,7 @@ INSTANCE: Final[Mapping[str, TfType]] = {
     "data_disks": Map(data_disks.RECORD),
     "custom_resources": NUMBER_MAP,
     "protected": BOOLEAN,
+    "protected_by": TEXT,
 }
 IMAGE: Final[Mapping[str, TfType]] = {
     **dict.fromkeys(("id", "name", "format", "arch", "firmware", "sha256", "created_at"), TEXT),

@@ -14,6 +14,7 @@ unknown value plans an update. If it turns out to differ, the apply stops, and t
 """
 
 import json
+from contextlib import suppress
 from typing import Any, Final
 
 from tf.iface import CreateContext, DeleteContext, ImportContext, ReadContext, UpdateContext, UpgradeContext
@@ -56,6 +57,7 @@ class InstanceResource(FleetResource):
         output("addresses", TEXTS, "The automatic ones; then those that its node has seen, or else its fixed ones"),
         output("mac_addresses", TEXTS, "Of its interfaces, in order"),
         output("ports", TEXT_MAP, "Forwarded ports, such as `22`: `127.0.0.1:40001`"),
+        output("protected_by", TEXT, "`admin` or `owner`; only the admin lifts the admin's protection"),
         output("unrecorded", TEXTS, "The arguments that fleet did not know at the import; they plan no change"),
     )
 
@@ -76,6 +78,14 @@ class InstanceResource(FleetResource):
         moved = "If only its address has changed, add a moved block."
         protection.require_unprotected(self.connection, prior, "destroy it", forget, moved)
 
+    def destroy_warnings(self, prior: State) -> list[str]:
+        if not self.connection.is_open:
+            return []
+        with suppress(ApiError):  # it is gone, or the key can only read
+            warnings = self.connection.client.instances.preview_delete(prior["id"])
+            return [f"instance {prior['name']}: {warning}" for warning in warnings]
+        return []
+
     def plan_create(self, config: State) -> Plan:
         instance_arguments.check(config, InstanceRequest)
         virtual_hardware.check_create(config)
@@ -86,6 +96,10 @@ class InstanceResource(FleetResource):
     def plan_update(self, prior: State, config: State) -> Plan:
         plan = super().plan_update(prior, config)
         plan.private = json.dumps({name: prior[name] for name in ("id", "name", "protected")}).encode()
+        if plan.state["protected"] is not prior["protected"]:
+            plan.state["protected_by"] = Unknown
+        if prior["protected"] and plan.state["protected"] is False:
+            protection.require_liftable(self.connection, prior)
         if "fixed_addresses" in plan.replaced_by and _keeps_interfaces(prior, plan.state):
             plan.replaced_by.remove("fixed_addresses")
         undecided = [name for name in plan.replaced_by if not is_known(config[name])]
@@ -401,7 +415,9 @@ class InstanceResource(FleetResource):
     def delete(self, ctx: DeleteContext, current: State) -> None:
         instance = self._find(current)
         if instance is not None:
-            self._wait(self.connection.client.instances.delete(instance))
+            deleting = self.connection.client.instances.delete(instance)
+            warn(ctx.diagnostics, deleting.warnings)
+            self._wait(deleting)
 
     @reporting
     def import_(self, ctx: ImportContext, id: str) -> State:  # noqa: A002 - the name in `tf`
@@ -438,6 +454,7 @@ def _state_of(instance: Instance) -> State:
         "addresses": instance.known_addresses,
         "mac_addresses": instance.mac_addresses,
         "ports": instance.ports,
+        "protected_by": instance.protected_by,
         "unrecorded": [],
     }
 

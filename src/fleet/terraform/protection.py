@@ -12,7 +12,7 @@ The API is asked each time, because the state is stale under `-refresh=false`.
 
 from contextlib import suppress
 
-from fleet.client import NotFound
+from fleet.client import Forbidden, NotFound
 from fleet.terraform.attributes import State, is_known
 from fleet.terraform.connection import Connection
 from fleet.terraform.problems import Problem, program
@@ -32,6 +32,17 @@ def require_unprotected(connection: Connection, state: State, action: str, *hint
             f"  fleet instance update {state['id']} --unprotect",
             *hints,
         )
+
+
+def require_liftable(connection: Connection, state: State) -> None:
+    """Check a plan that sets `protected` to false."""
+    if not connection.is_open:
+        return
+    try:
+        with suppress(NotFound):
+            connection.client.instances.update(state["id"], protected=False, dry_run=True)
+    except Forbidden as refusal:
+        raise Problem(refusal.message, "To change its other arguments, set protected = true.") from None
 
 
 def require_no_protected_namesake(connection: Connection, config: State) -> None:

@@ -17,7 +17,7 @@ from fleet.terraform.image import ImageResource
 from fleet.terraform.installation import SOURCE
 from fleet.terraform.instance import InstanceResource
 from fleet.terraform.network import NetworkResource
-from fleet.terraform.problems import report
+from fleet.terraform.problems import report, warn
 from fleet.terraform.quota import QuotaResource
 from fleet.terraform.resource import FleetResource
 
@@ -86,12 +86,16 @@ class FleetServicer(ProviderServicer):
             self._connection.raise_failure()
             if config is None:
                 resource.check_destroy(prior)
-                return pb.PlanResourceChange.Response(planned_state=request.proposed_new_state)
+                warn(diagnostics, resource.destroy_warnings(prior))
+                return pb.PlanResourceChange.Response(
+                    planned_state=request.proposed_new_state, diagnostics=diagnostics.to_pb()
+                )
             if prior is None:
                 plan = resource.plan_create(config)
                 resource.check_create(config, request.prior_private)
             else:
                 plan = resource.plan_update(prior, config)
+                warn(diagnostics, resource.destroy_warnings(prior) if plan.replaced_by else [])
         except Exception as error:  # noqa: BLE001 - users get a message, never a traceback
             report(diagnostics, error)
             return pb.PlanResourceChange.Response(diagnostics=diagnostics.to_pb())

@@ -60,6 +60,10 @@ class FleetResource(Resource):
     def check_destroy(self, prior: State) -> None:
         """Raise if a plan must not destroy it."""
 
+    def destroy_warnings(self, _prior: State) -> list[str]:
+        """Also for a replacement."""
+        return []
+
     def plan_create(self, config: State) -> Plan:
         arguments = {argument.name: argument.wanted(config) for argument in self.ARGUMENTS}
         return Plan(arguments | {attribute.name: Unknown for attribute in self.OUTPUTS})

@@ -14,10 +14,12 @@ from fleet.agent.node.questions import answer_question
 from fleet.hypervisor.libvirt.xml.elements import NAMESPACE
 from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict
+from fleet.model.instances.update import InstanceUpdate
 from fleet.model.lifecycle import OperationKind
 from fleet.services.audit import domain_audit, ledger_rebuild
 from fleet.services.audit.adopt import adopt
 from fleet.services.base.calls import NodeScope
+from fleet.services.operations.changes.update import update_instance
 from fleet.services.operations.deletion.delete import delete_instance
 from fleet.services.operations.power.power import change_power
 from tests.hypervisor.conftest import LibvirtHost
@@ -27,7 +29,7 @@ from tests.support.services.update_setup import update
 
 pytestmark = pytest.mark.system
 
-UPDATED = ("pin", "protected", "user_data_sha256")
+UPDATED = ("pin", "protected", "protected_by", "user_data_sha256")
 GUEST = """
 <domain type='qemu'>
   <name>{name}</name><memory unit='MiB'>16</memory><os><type arch='x86_64' machine='pc'>hvm</type></os>
@@ -165,6 +167,7 @@ def test_empty_ledger_is_rebuilt_from_domains(rig: Rig, empty: Rig, libvirt: Any
     rig.carry_out(web.operation_id)
     update(rig.context, mail.uuid, name="mail-2", tags={"role": "mail"}, protected=True)
     update(rig.context, web.uuid, name="web-2", placement={"node": "n1"})
+    update_instance(rig.context, web.uuid, None, InstanceUpdate(protected=True), by=FLEET)  # as its owner
     watch(rig)
     assert "secret" not in libvirt.lookupByUUIDString(web.uuid).XMLDesc()
 

@@ -42,6 +42,7 @@ from fleet.ledger.records.events import EventFilter
 from fleet.ledger.records.history import decisions as stored_decisions
 from fleet.ledger.records.history import usage
 from fleet.ledger.records.instances import InstanceChange
+from fleet.ledger.records.snapshots import required_snapshots, snapshot_exceptions
 from fleet.ledger.records.snapshots.disk_snapshots import keep_for
 from fleet.measure.oom_kills import OomKills
 from fleet.model.access.actor import FLEET
@@ -626,6 +627,8 @@ def backed_up(db: Database, folder: Path) -> None:
         Verifier(replace(ctx, sleep=lambda _seconds: None)).work_off()
     fleet_setup.execute(db, "UPDATE disk_snapshots SET rotating = 1 WHERE name = 'lost'")
     keep_for(db, source, ["data"])
+    snapshot_exceptions.accept(db, None, [made.uuid], by="system/admin")
+    required_snapshots.record_expiry(db, made.uuid, required_snapshots.Expiry(1, 0), by="system/admin")
     wanted = imports.NewImport(
         name="in", namespace=source.namespace, cpus=1, memory_mb=64, arch="amd64", firmware=source.firmware
     )

@@ -110,7 +110,8 @@ def update(world, name, change):
         "protect": {"protected": True},
         "unprotect": {"protected": False},
     }
-    placed(update_instance(world.ctx, instance.uuid, instance.namespace, InstanceUpdate(**bodies[change]), by=FLEET))
+    wanted = InstanceUpdate(**bodies[change])
+    placed(update_instance(world.ctx, instance.uuid, instance.namespace, wanted, may_waive=True, by=FLEET))
     if change == "protect":
         world.losses.protected.add(instance.uuid)
     elif change == "unprotect":

@@ -17,6 +17,7 @@ from fleet.services.operations.snapshots.snapshot_policy import PolicySweep
 from tests.support.ledger.fleet_setup import execute
 from tests.support.rigs import sites
 from tests.support.rigs.disk_snapshots import listed, start_scheduled, store_of, taken
+from tests.support.rigs.tenant import Tenant
 
 pytestmark = pytest.mark.system
 
@@ -127,6 +128,17 @@ def test_policy_of_one_namespace_does_not_spread_to_the_others(site):
 
     assert scopes(site) == ["shop"]
     assert "get a nightly one: shop." in steps[1]
+
+
+def test_clusters_policy_stays_the_minimum_of_a_tenant_without_a_snapshot(site):
+    site.fill(1)
+    run_policy(site, CLUSTER)
+    Tenant(site).guest()
+    lose_ledger(site)
+
+    rebuild(site)
+
+    assert scopes(site) == [CLUSTER]
 
 
 def test_policy_that_has_ended_long_ago_does_not_return(site, monkeypatch):

@@ -13,6 +13,7 @@ from fleet.api import dry_run
 from fleet.ledger.checks import address_list
 from fleet.ledger.nodes import samples
 from fleet.ledger.records.access import namespaces
+from fleet.ledger.records.snapshots import snapshot_policies
 from fleet.ledger.records.task_state import maintenance_guests
 from fleet.model.access.actor import FLEET
 from fleet.model.domains.domain import DomainState
@@ -243,6 +244,11 @@ def on_administration(site: Outage, twice: Twice) -> None:
     twice.accepted("DELETE /networks/prod")
     twice.refused("PATCH /snapshot-policy", {"keep": 3})
     twice.accepted("PATCH /snapshot-policy", {"every_seconds": 86400})
+    namespaces.ensure(site.db, "weak")
+    snapshot_policies.change(site.db, "weak", {"every_seconds": 86400}, by=FLEET)
+    twice.accepted("PATCH /snapshot-policy", {"every_seconds": 3600})
+    twice.accepted("POST /snapshot-exceptions/accept", {"namespace": "weak"})
+    twice.accepted("POST /snapshot-exceptions/end", {"namespace": "weak"})
     twice.accepted("DELETE /snapshot-policy")
     twice.accepted("PUT /nodes/n1", {"label_changes": {"rack": "a"}})
     twice.refused("DELETE /images/unknown")

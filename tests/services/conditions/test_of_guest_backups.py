@@ -57,7 +57,7 @@ def test_guests_are_one_condition_after_a_day(db, ctx, monkeypatch):
     assert condition.sentence.endswith(" and 2 more.")
 
     for row in rows(db, "SELECT uuid FROM instances"):
-        update_instance(ctx, row["uuid"], None, OFF, by=FLEET)
+        update_instance(ctx, row["uuid"], None, OFF, may_waive=True, by=FLEET)
     assert found(db) == {}
 
 
@@ -65,11 +65,11 @@ def test_only_the_admin_takes_a_guest_out(db, ctx):
     uuid = running(ctx, SMALL | {"name": "web", "snapshot_policy": "off"}).uuid
     age(db)
     update_instance(ctx, uuid, NAMESPACE, OFF, by=FLEET)
-    update_instance(ctx, uuid, None, InstanceUpdate(snapshot_policy="off", dry_run=True), by=FLEET)
-    update_instance(ctx, uuid, None, InstanceUpdate(notes="seen"), by=FLEET)
+    update_instance(ctx, uuid, None, InstanceUpdate(snapshot_policy="off", dry_run=True), may_waive=True, by=FLEET)
+    update_instance(ctx, uuid, None, InstanceUpdate(notes="seen"), may_waive=True, by=FLEET)
     assert list(found(db)) == ["guests_unsaved"]
 
-    update_instance(ctx, uuid, None, OFF, by=FLEET)
+    update_instance(ctx, uuid, None, OFF, may_waive=True, by=FLEET)
     assert found(db) == {}
 
     update_instance(ctx, uuid, NAMESPACE, InstanceUpdate(snapshot_policy="on"), by=FLEET)

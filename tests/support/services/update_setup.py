@@ -7,7 +7,7 @@ from fleet.services.operations.changes.update import update_instance
 
 
 def update(ctx, uuid, **body):
-    return update_instance(ctx, uuid, None, InstanceUpdate.model_validate(body), by="ann")
+    return update_instance(ctx, uuid, None, InstanceUpdate.model_validate(body), may_waive=True, by="ann")
 
 
 def on(node):

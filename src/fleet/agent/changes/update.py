@@ -18,7 +18,7 @@ from typing import Final
 from fleet.hypervisor.contract import Hypervisor
 from fleet.model.domains.domain import Domain, DomainRecord
 from fleet.model.domains.driver_errors import Fault, HypervisorError
-from fleet.model.domains.newer_record import is_later
+from fleet.model.domains.newer_record import has_stronger_protection, is_later
 from fleet.model.guest import Guest
 from fleet.services.base.calls import ControlPlane
 from fleet.services.operations.node import guests
@@ -67,7 +67,8 @@ def apply_networks(control: ControlPlane, driver: Hypervisor, uuid: str, record:
 
 
 def _may_be_newer(present: DomainRecord, wanted: DomainRecord) -> bool:
-    return is_later(present, wanted.revision or 0) or (present.protected and not wanted.protected)
+    loses_protection = has_stronger_protection(present, protected=wanted.protected, protected_by=wanted.protected_by)
+    return is_later(present, wanted.revision or 0) or loses_protection
 
 
 def write_outdated(

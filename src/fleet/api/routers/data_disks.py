@@ -1,5 +1,6 @@
 """`/instances/{uuid}/disks`."""
 
+from dataclasses import replace
 from typing import Any, Final
 
 from anyio import sleep
@@ -17,8 +18,10 @@ from fleet.api.routers.instances import POLL_SECONDS, refusal_response, sees_nod
 from fleet.api.routing import make_router
 from fleet.api.schemas import json_response
 from fleet.api.throttles import CpuThrottle
+from fleet.ledger.records.snapshots import snapshot_policies, unsaved_guests
 from fleet.model.access.permissions import Permission
 from fleet.model.errors import Forbidden
+from fleet.model.snapshots.snapshot_minimum import GuestChoices
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey
@@ -33,6 +36,7 @@ from fleet.services.operations.disks.disk_requests import (
     change_disk,
     finished_add,
 )
+from fleet.services.operations.engine.submit import own_instance
 from fleet.services.scheduling.place import Refusal
 
 router = make_router("instances", "/instances")
@@ -138,13 +142,32 @@ def remove_disk(
 def _change(
     ctx: Context, caller: Caller, uuid: str, wanted: DiskRequest, key: RetryKey | None
 ) -> ChangingDisk | Refusal:
-    return change_disk(
+    is_exception = _is_exception(ctx, caller, uuid, wanted)
+    result = change_disk(
         ctx, uuid, caller.scope, wanted, retry_key=key, names_nodes=sees_nodes(ctx, caller), by=caller.by
     )
+    if is_exception and not isinstance(result, Refusal):
+        unsaved_guests.waive(ctx.database, [uuid])
+    return result
+
+
+def _is_exception(ctx: Context, caller: Caller, uuid: str, wanted: DiskRequest) -> bool:
+    """Whether the admin leaves a disk out that the cluster's snapshot policy covers. Raises Forbidden for a tenant."""
+    if isinstance(wanted, RemoveDisk):
+        return False
+    instance = own_instance(ctx.database, uuid, caller.scope)
+    before = GuestChoices.of(instance.request, has_root=instance.disk_gb > 0)
+    is_saved = wanted.disk.snapshot if isinstance(wanted, AddDisk) else wanted.snapshot is not False
+    if is_saved and before.has_root:
+        return False
+    after = replace(before, left_out=before.left_out | {wanted.name})
+    may_waive = caller.may(Permission.WAIVE_SAFEGUARDS)
+    return snapshot_policies.require_minimum(ctx.database, instance.namespace, before, after, may_waive=may_waive)
 
 
 async def _dry_run(request: Request, ctx: Context, caller: Caller, uuid: str, wanted: DiskRequest) -> Response:
     def preview() -> Response:
+        _is_exception(ctx, caller, uuid, wanted)
         return _response(ctx, foresee(ctx, uuid, caller.scope, wanted, names_nodes=sees_nodes(ctx, caller)))
 
     throttle: CpuThrottle = request.app.state.explain_throttle

@@ -155,6 +155,8 @@ class SnapshotAnswer(ResponseModel):
     freeze_problem: str | None = Field(description="Why the agent did not; null also without a running agent")
     scheduled: bool
     rotating: bool = Field(description="A later scheduled snapshot will replace it")
+    required: bool = Field(description="The cluster's policy requires it, so only the admin can delete it")
+    expires_at: Timestamp | None = Field(description="Its guest is deleted, and fleet deletes it from then on")
     operation_id: str = source("operation_uuid")
     created_at: Timestamp
     taken_at: Timestamp | None = Field(description="When the copy began")
@@ -349,9 +351,13 @@ async def verify_snapshot(
 async def delete_snapshot(
     ctx: ContextDep, caller: CallerDep, snapshot: Reference, namespace: InNamespace = None
 ) -> None:
-    """Delete a snapshot, or cancel its import. It is refused while a disk is being made from it."""
+    """Delete a snapshot, or cancel its import. It is refused while a disk is being made from it.
+
+    Only the admin deletes one that is `required`.
+    """
     found = await run_sync(find_snapshot, ctx, caller, snapshot, namespace)
-    await run_sync(partial(catalogue.delete, ctx, found, by=caller.by), limiter=_requests)
+    may_waive = caller.may(Permission.WAIVE_SAFEGUARDS)
+    await run_sync(partial(catalogue.delete, ctx, found, may_waive=may_waive, by=caller.by), limiter=_requests)
 
 
 @router.get(

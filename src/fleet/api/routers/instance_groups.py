@@ -72,24 +72,29 @@ async def create(
     namespace = caller.namespace
     if body.instance.namespace not in {None, namespace}:
         namespace = await run_sync(namespaces.target, ctx.database, caller, body.instance.namespace)
+    is_waived = await waives_backup(ctx, caller, namespace, body.instance)
     throttle: CpuThrottle = request.app.state.explain_throttle if body.dry_run else request.app.state.group_throttle
     if body.dry_run:
         return await throttle.run(caller.namespace, partial(_preview, ctx, caller, namespace, body))
     deadline = time.monotonic() + TURN_SECONDS + 1  # longer than the turn of a process that has died
     while True:
         try:
-            return await throttle.run(namespace, partial(_create, ctx, caller, namespace, body, key))
+            return await throttle.run(
+                namespace, partial(_create, ctx, caller, namespace, body, key, is_waived=is_waived)
+            )
         except GroupInProgress:
             if time.monotonic() >= deadline:
                 raise
         await sleep(POLL_SECONDS)
 
 
-def _create(ctx: Context, caller: Caller, namespace: str, body: GroupRequest, key: RetryKey | None) -> Response:
+def _create(
+    ctx: Context, caller: Caller, namespace: str, body: GroupRequest, key: RetryKey | None, *, is_waived: bool
+) -> Response:
     created = create_group(ctx, namespace, body, key, by=caller.by)
     if isinstance(created, Refusal):
         return _refused(ctx, caller, body, created)
-    if waives_backup(caller, namespace, body.instance):
+    if is_waived:
         unsaved_guests.waive(ctx.database, [member.uuid for member in created.members])
     members = [member.kept() | {"operation_id": member.operation_id or None} for member in created.members]
     return _answer(body, members, created.warnings, 201)

@@ -41,7 +41,7 @@ from fleet.ledger.networks import unknown_guests
 from fleet.ledger.records import instances
 from fleet.ledger.records.instance_queries.instance_search import InstanceFilters, Position
 from fleet.ledger.records.instances import InstanceView
-from fleet.ledger.records.snapshots import unsaved_guests
+from fleet.ledger.records.snapshots import snapshot_policies, unsaved_guests
 from fleet.ledger.records.task_state import tasks
 from fleet.model.access.permissions import Permission
 from fleet.model.errors import Forbidden, NoSuch
@@ -51,6 +51,8 @@ from fleet.model.instances.update import InstanceUpdate
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import InstanceRequest, Name, Reason
 from fleet.model.snapshots.snapshot_coverage import PolicyUse
+from fleet.model.snapshots.snapshot_minimum import GuestChoices
+from fleet.names import SYSTEM
 from fleet.placement.explain.brief import as_sentence, brief_of
 from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
@@ -131,10 +133,17 @@ def require_right_to_identity(caller: Caller, body: InstanceRequest) -> None:
         raise Forbidden("only the admin can name an SMBIOS UUID, because other programs know a machine by it")
 
 
-def waives_backup(caller: Caller, namespace: str, body: InstanceRequest) -> bool:
-    """Whether the admin takes a tenant's new guest out of the backups."""
-    is_foreign = namespace != caller.namespace
-    return body.snapshot_policy is PolicyUse.OFF and is_foreign and caller.may(Permission.WAIVE_SAFEGUARDS)
+async def waives_backup(ctx: Context, caller: Caller, namespace: str, body: InstanceRequest) -> bool:
+    """Return whether the admin makes an exception for a tenant's new guest. Raises Forbidden if the tenant tries."""
+    is_off = body.snapshot_policy is PolicyUse.OFF
+    is_plain = not (is_off or body.snapshot_every_seconds or body.data_disks)
+    if is_plain or body.external or namespace == SYSTEM:
+        return False
+    may_waive = caller.may(Permission.WAIVE_SAFEGUARDS)
+    has_root = bool(body.disk_gb or body.snapshot or (body.image and "disk_gb" not in body.model_fields_set))
+    choices = GuestChoices.of(body.stored(), has_root=has_root)
+    require = partial(snapshot_policies.require_minimum, ctx.database, namespace, GuestChoices(), choices)
+    return await run_sync(partial(require, may_waive=may_waive)) or (is_off and may_waive)
 
 
 def refusal_response(
@@ -211,6 +220,7 @@ async def create(request: Request, ctx: ContextDep, caller: CallerDep, body: Ins
         namespace = await run_sync(namespaces.target, ctx.database, caller, body.namespace)
     if body.make_room and not caller.may(Permission.CHOOSE_NODES):
         raise Forbidden("only the admin can make room, because that moves the instances of other namespaces")
+    is_waived = await waives_backup(ctx, caller, namespace, body)
     if body.make_room:
         created = await run_sync(partial(make_room.create, ctx, namespace, body, key, by=caller.by))
     elif ctx.database.is_dry_run:  # a batch commits
@@ -221,7 +231,7 @@ async def create(request: Request, ctx: ContextDep, caller: CallerDep, body: Ins
         )
     if isinstance(created, Refusal):
         return await run_sync(_refused_create, ctx, caller, namespace, body, created)
-    if waives_backup(caller, namespace, body):
+    if is_waived:
         await run_sync(unsaved_guests.waive, ctx.database, [created.uuid])
     content = {
         "uuid": created.uuid,
@@ -292,7 +302,8 @@ def update(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: Instanc
 
     An update that newly breaks a constraint of this or another instance is refused unless `force` is set.
     """
-    result = update_instance(ctx, uuid, caller.scope, body, by=caller.by)
+    may_waive = caller.may(Permission.WAIVE_SAFEGUARDS)
+    result = update_instance(ctx, uuid, caller.scope, body, may_waive=may_waive, by=caller.by)
     if isinstance(result, Refusal):
         return refusal_response(ctx, result)
     answer = _answers(ctx, caller, [result.instance])[0].model_dump()
@@ -306,7 +317,7 @@ def delete(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, *, delete_dis
     """Delete an instance. Its capacity is released when the guest is gone, or at once if it is external or lost.
 
     A protected instance is refused, and a pending one stops waiting. An adopted guest keeps its disks unless
-    `delete_disks` is set.
+    `delete_disks` is set. A warning says when its snapshots from the cluster's policy expire.
     """
     return accepted_response(delete_instance(ctx, uuid, caller.scope, delete_disks=delete_disks, by=caller.by))
 

@@ -24,14 +24,17 @@ from fleet.model.base.json_schemas import without_defaults
 from fleet.model.body_problems import StrictModel
 from fleet.model.errors import NotFound
 from fleet.model.expected_values import Expected
+from fleet.model.input_errors import invalid
 from fleet.model.request import Name
 from fleet.model.snapshots.disk_snapshot import EVERY_SECONDS_MAX, EVERY_SECONDS_MIN, KEEP_DEFAULT, KEEP_MAX
-from fleet.model.snapshots.snapshot_coverage import Cover, Coverage
+from fleet.model.snapshots.snapshot_coverage import Cover, Coverage, PolicyException
 from fleet.model.snapshots.snapshot_policy import CLUSTER, SnapshotPolicy
 from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
 from fleet.services.base.time_zones import checked_zone
+from fleet.services.operations.engine.submit import own_instance
+from fleet.services.operations.snapshots import snapshot_exceptions
 
 router = make_router("snapshots")
 _OWNER: Final = "default: the cluster for the admin, and a tenant's own namespace"
@@ -65,6 +68,7 @@ class SnapshotPolicyAnswer(ResponseModel):
     zone: str
     opens_at: Timestamp | None = Field(description="This and the next are of the present window, or else the next")
     closes_at: Timestamp | None
+    exception: PolicyException | None = Field(description="null unless it is weaker than the cluster's policy")
 
 
 class CoverageSearch(Paging):
@@ -82,9 +86,33 @@ class GuestCoverageAnswer(ResponseModel):
     uuid: str
     name: str
     namespace: str
-    coverage: Coverage = Field(description="`waiting`: it has no good snapshot that is recent")
+    coverage: Coverage = Field(
+        description="`waiting`: it has no good snapshot that is recent; `weaker`: its exception is undecided"
+    )
     cover: Cover = Field(description="What takes its snapshots, or why nothing does")
+    exception: PolicyException | None = Field(description="null unless it gets less than the cluster's policy")
     last_good: LastGoodSnapshot | None
+
+
+class ExceptionsBody(StrictModel):
+    namespace: Name | None = Field(None, description="Its policy, and the settings of all its instances")
+    instance: Annotated[UUID, Field(strict=False)] | None = Field(None, description="Only this one's settings")
+
+
+class ExceptionsAnswer(ResponseModel):
+    namespace: str
+    policy: bool = Field(description="Whether the decision has concerned the namespace's policy")
+    instances: list[str] = Field(description="The names of the instances that it has concerned")
+
+
+def _subject(ctx: Context, caller: Caller, body: ExceptionsBody) -> tuple[str, str | None]:
+    """Return the namespace, and the uuid of the instance if the body names one."""
+    if body.namespace is not None and body.instance is None:
+        return namespaces.get(ctx.database, caller, body.namespace).name, None
+    if body.instance is not None and body.namespace is None:
+        instance = own_instance(ctx.database, str(body.instance), None)
+        return instance.namespace, instance.uuid
+    raise invalid("namespace", "or `instance` is required, but not both")
 
 
 def _scope(ctx: Context, caller: Caller, namespace: str | None) -> str:
@@ -133,12 +161,18 @@ def show_policy(ctx: ContextDep, caller: CallerDep, namespace: Owner = None) -> 
 def set_policy(
     ctx: ContextDep, caller: CallerDep, body: SnapshotPolicyBody, namespace: Owner = None
 ) -> SnapshotPolicyAnswer:
-    """Set or change a snapshot policy. It covers all instances without a schedule of their own, also future ones."""
+    """Set or change a snapshot policy. It covers all instances without a schedule of their own, also future ones.
+
+    Only the admin makes a namespace's policy weaker than the cluster's.
+    """
     changes = body.model_dump(exclude_unset=True, exclude={"expected"})
     if "window" in changes:
         changes["window"] = body.window or ""
     scope = _scope(ctx, caller, namespace)
-    policy = snapshot_policies.change(ctx.database, scope, changes, expected=body.expected, by=caller.by)
+    may_waive = caller.may(Permission.WAIVE_SAFEGUARDS)
+    policy = snapshot_policies.change(
+        ctx.database, scope, changes, expected=body.expected, may_waive=may_waive, by=caller.by
+    )
     return _answer(policy, now_us(ctx.database))
 
 
@@ -159,6 +193,22 @@ def unset_policy(
     if snapshot_policies.get(ctx.database, scope) is None:
         raise _missing(scope, "has no snapshot policy of its own")
     snapshot_policies.remove(ctx.database, scope, expected=body.expected, by=caller.by)
+
+
+@router.post("/snapshot-exceptions/accept", operation_id="snapshot_exception_accept", responses=errors(404, 409))
+@needs(Permission.MANAGE_CLUSTER)
+@takes_dry_run
+def accept_exceptions(ctx: ContextDep, caller: CallerDep, body: ExceptionsBody) -> ExceptionsAnswer:
+    """Accept what is weaker than the cluster's snapshot policy, in a namespace or of one instance."""
+    return ExceptionsAnswer.of(snapshot_exceptions.accept(ctx, *_subject(ctx, caller, body), by=caller.by))
+
+
+@router.post("/snapshot-exceptions/end", operation_id="snapshot_exception_end", responses=errors(404, 409))
+@needs(Permission.MANAGE_CLUSTER)
+@takes_dry_run
+def end_exceptions(ctx: ContextDep, caller: CallerDep, body: ExceptionsBody) -> ExceptionsAnswer:
+    """Remove what is weaker than the cluster's snapshot policy, even if it was accepted. No snapshot is deleted."""
+    return ExceptionsAnswer.of(snapshot_exceptions.end(ctx, *_subject(ctx, caller, body), by=caller.by))
 
 
 @router.get("/snapshot-coverage", operation_id="snapshot_coverage", responses=errors(404))

@@ -45,6 +45,7 @@ class GuestBackupsAnswer(ResponseModel):
     summary: str
     uncovered: int
     overdue: int
+    weaker: int
     waiting: int
     covered: int
 

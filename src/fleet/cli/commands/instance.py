@@ -252,7 +252,7 @@ def delete(
     """Delete instances and their disks. The capacity is released when the node has finished."""
     tagged = tags.select(cli, has_names=bool(instances), with_deleting=True)
     if tagged and not yes:
-        confirm_delete(tagged)
+        confirm_delete(cli, tagged)
     asks = not tagged and must_ask(yes=yes)
     _change(
         cli,

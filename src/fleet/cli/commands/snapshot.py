@@ -6,9 +6,10 @@ from typing import Annotated, Any, Final
 
 from typer import Argument, Option
 
-from fleet.cli.commands import snapshot_policy
+from fleet.cli.commands import snapshot_exception, snapshot_policy
 from fleet.cli.completion import completion
 from fleet.cli.instances.data_loss import Yes, must_ask
+from fleet.cli.instances.instance_history import minute_text
 from fleet.cli.instances.names import find_snapshot, instance_path, name_as_typed, split
 from fleet.cli.instances.several_results import Failure, print_results
 from fleet.cli.instances.tag_selection import Tagged, TagOptions
@@ -31,6 +32,7 @@ from fleet.names import qualified
 
 app = CommandGroup()
 app.add_typer(snapshot_policy.app, name="policy", help="Take snapshots of all instances, in a nightly window.")
+app.add_typer(snapshot_exception.app, name="exception", help="Decide on what is weaker than the cluster's policy.")
 COLUMNS: Final = (
     "name",
     "namespace",
@@ -113,7 +115,7 @@ def list_snapshots(
     """List snapshots by name; in a pipe, newest first. Later scheduled snapshots replace those that are `rotating`.
 
     `size_mb` counts all files that a snapshot needs; --verbose adds `added_mb`, which counts only its own.
-    Damage makes a snapshot `spoiled`.
+    Damage makes a snapshot `spoiled`. Only the admin deletes one that is `required` by the cluster's policy.
     """
     if instance is not None:
         namespace, instance = split(instance, namespace)
@@ -127,7 +129,9 @@ def list_snapshots(
 
 
 def _brief_row(cli: CliContext, snapshot: dict[str, Any]) -> dict[str, Any]:
-    marks = [mark for mark in ("rotating", "spoiled") if snapshot.get(mark)]
+    marks = [mark for mark in ("rotating", "required", "spoiled") if snapshot.get(mark)]
+    if snapshot["expires_at"]:
+        marks.append(f"expires {minute_text(snapshot['expires_at'])}")
     return snapshot | {
         "name": name_as_typed(cli, snapshot["namespace"], snapshot["name"]),
         "instance": snapshot["instance_name"],
@@ -288,8 +292,7 @@ def _show(cli: CliContext, snapshot: dict[str, Any]) -> None:
         cli.output.record(snapshot)
         return
     hidden = {"disks", "left_out", "damaged_files"}
-    if not snapshot["freeze_problem"]:
-        hidden.add("freeze_problem")
+    hidden |= {name for name in ("freeze_problem", "expires_at") if not snapshot[name]}
     if snapshot["imported"]:
         hidden |= {"instance_uuid", "instance_name", "operation_id"}
     fields = {name: value for name, value in snapshot.items() if name not in hidden}

@@ -17,13 +17,14 @@ from fleet.cli.session import CliContext
 from fleet.client import NotFound
 from fleet.client.routes import without_none
 from fleet.model.base.timestamps import format_duration
-from fleet.model.snapshots.snapshot_coverage import Cover, Coverage
+from fleet.model.snapshots.snapshot_coverage import Cover, Coverage, PolicyException
 
 app = CommandGroup()
 ANY_TIME: Final = "any"
-COLUMNS: Final = ("namespace", "every_seconds", "keep", "window", "zone")
-HUMAN_COLUMNS: Final = ("for", "every", "keep", "window", "zone")
-COVERAGE_COLUMNS: Final = ("name", "namespace", "coverage", "cover", "last_good", "taken_at")
+COLUMNS: Final = ("namespace", "every_seconds", "keep", "window", "zone", "exception")
+HUMAN_COLUMNS: Final = ("for", "every", "keep", "window", "zone", "exception")
+COVERAGE_COLUMNS: Final = ("name", "namespace", "coverage", "cover", "last_good", "taken_at", "exception")
+DECIDE: Final = "the admin decides with `fleet snapshot exception accept` or `fleet snapshot exception end`"
 Owner = Annotated[str | None, Option(help="Default: the cluster for the admin, and a tenant's own namespace")]
 
 
@@ -42,7 +43,7 @@ def set_policy(
 ) -> None:
     """Take snapshots of all instances without a schedule of their own, also future ones.
 
-    An option that is left out keeps its value.
+    An option that is left out keeps its value. The cluster's policy is a minimum, which only the admin can go below.
     """
     body = without_none(every_seconds=every, keep=keep, window=window, zone=zone)
     if not body:
@@ -53,7 +54,12 @@ def set_policy(
         with suppress(NotFound):  # no policy has taken snapshots yet
             if keep < cli.api.get("/snapshot-policy", namespace=namespace)["keep"]:
                 confirm_fewer_snapshots("each instance under this policy", keep)
-    _show(cli, cli.api.request("PATCH", "/snapshot-policy", body, query={"namespace": namespace}))
+    policy = cli.api.request("PATCH", "/snapshot-policy", body, query={"namespace": namespace})
+    _show(cli, policy)
+    if cli.output.is_human and policy["namespace"] is None:
+        policies = cli.api.get_all("/snapshot-policies")
+        if weaker := [one["namespace"] for one in policies if one["exception"] == PolicyException.UNDECIDED]:
+            note(f"these namespaces have a weaker policy: {', '.join(weaker)}; {DECIDE}")
 
 
 @app.command()
@@ -98,6 +104,8 @@ def coverage(
     cli.output.listing(order.ordered(cli.output, rows)[:limit], COVERAGE_COLUMNS, title="guests")
     if cli.output.is_human and any(guest["cover"] == Cover.NO_POLICY for guest in guests):
         note("to cover the guests without a policy: fleet snapshot policy set --every 24h --keep 7")
+    if cli.output.is_human and any(guest["exception"] == PolicyException.UNDECIDED for guest in guests):
+        note(f"guests that are `undecided` get less than the cluster's policy; {DECIDE}")
 
 
 def _coverage_row(guest: Mapping[str, Any]) -> dict[str, Any]:
@@ -122,6 +130,7 @@ def _in_words(policy: Mapping[str, Any]) -> dict[str, Any]:
         "keep": policy["keep"],
         "window": policy["window"] or "any time",
         "zone": policy["zone"],
+        "exception": policy["exception"],
     }
 
 
@@ -130,5 +139,5 @@ def _show(cli: CliContext, policy: Mapping[str, Any]) -> None:
         window = without_none(opens_at=policy["opens_at"], closes_at=policy["closes_at"])
         if cli.output.is_brief:
             window = {name: minute_text(at) for name, at in window.items()}
-        policy = _in_words(policy) | window
+        policy = without_none(**_in_words(policy)) | window
     cli.output.record(policy)

@@ -118,7 +118,7 @@ def _print_checks(output: Output, answer: Mapping[str, Any]) -> None:
 
 def _print_guests(output: Output, guests: Mapping[str, Any]) -> None:
     """This line has no verdict, because it does not change the answer."""
-    is_lacking = guests["uncovered"] or guests["overdue"]
+    is_lacking = guests["uncovered"] or guests["overdue"] or guests["weaker"]
     output.text(f"{'guests':<12}{'-':<5}{guests['summary']}", style="yellow" if is_lacking else "")
     if is_lacking:
         output.text(f"{INDENT}`fleet snapshot coverage` lists them")

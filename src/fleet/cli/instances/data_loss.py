@@ -1,6 +1,7 @@
 """The questions before a command destroys disks or snapshots. A script is never asked."""
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Annotated, Any
 
 from typer import Option
@@ -8,6 +9,7 @@ from typer import Option
 from fleet.cli.instances.instance_history import last_snapshot
 from fleet.cli.printing import question
 from fleet.cli.session import CliContext
+from fleet.client import ApiError
 from fleet.model.lifecycle import Origin
 from fleet.names import qualified
 
@@ -37,7 +39,16 @@ def _disks_of(instance: Mapping[str, Any]) -> str:
 
 def _what_stays(cli: CliContext, instance: Mapping[str, Any]) -> str:
     snapshot = last_snapshot(cli, instance)
-    return "it has no usable snapshot" if snapshot is None else f"its snapshots stay, the last from {snapshot}"
+    if snapshot is None:
+        return "it has no usable snapshot"
+    return "; ".join([f"its snapshots stay, the last from {snapshot}", *delete_warnings(cli, instance)])
+
+
+def delete_warnings(cli: CliContext, instance: Mapping[str, Any]) -> list[str]:
+    """Such as when its snapshots expire."""
+    with suppress(ApiError):  # the delete itself reports a refusal
+        return list(cli.api.request("DELETE", f"/instances/{instance['uuid']}", query={"dry_run": True})["warnings"])
+    return []
 
 
 def confirm_fewer_snapshots(owner: str, keep: int) -> None:

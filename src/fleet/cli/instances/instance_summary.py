@@ -14,7 +14,7 @@ from fleet.sentences import values
 _IN_OTHER_LINES: Final = frozenset(
     {
         *("namespace", "addresses", "cpus", "memory_mb", "disk_gb", "pool", "data_disks"),
-        *("snapshot_every_seconds", "snapshot_keep", "created_at", "uuid"),
+        *("snapshot_every_seconds", "snapshot_keep", "protected_by", "created_at", "uuid"),
     }
 )
 _IN_INTERFACES: Final = frozenset({"networks", "fixed_addresses", "mac_addresses"})
@@ -38,6 +38,7 @@ def summary_of(instance: Mapping[str, Any], lines: Mapping[str, Any]) -> dict[st
         "disks": _disks(instance),
         "last_snapshot": lines.get("last_snapshot"),
         "schedule": _schedule(instance),
+        "protected": instance["protected"] and f"by the {instance['protected_by']}",
         "notes": instance["notes"],
     }
     left_out = {*summary, *_IN_OTHER_LINES, *_ONLY_VERBOSE}

@@ -7,6 +7,7 @@ from typing import Annotated, Any
 
 from typer import Option
 
+from fleet.cli.instances.data_loss import delete_warnings
 from fleet.cli.outcome import CliRefusal, Misused
 from fleet.cli.printing.question import confirm_loss
 from fleet.cli.session import CliContext
@@ -50,7 +51,10 @@ class TagOptions:
         return {one["name"] if name_counts[one["name"]] == 1 else one["uuid"]: one for one in found}
 
 
-def confirm_delete(tagged: Tagged) -> None:
-    lines = ["  {uuid}  {namespace}/{name} ({state})".format_map(instance) for instance in tagged.values()]
+def confirm_delete(cli: CliContext, tagged: Tagged) -> None:
+    lines = [
+        "; ".join(["  {uuid}  {namespace}/{name} ({state})".format_map(instance), *delete_warnings(cli, instance)])
+        for instance in tagged.values()
+    ]
     loss = "1 instance and its disks" if len(tagged) == 1 else f"{len(tagged)} instances and their disks"
     confirm_loss("\n".join(["the tags select:", *lines, f"this deletes {loss}"]), "Delete?")

@@ -93,6 +93,7 @@ class SimulatedHypervisor(Hypervisor):
             request={**spec.request, "namespace": spec.namespace},
             revision=spec.revision,
             protected=spec.protected,
+            protected_by=spec.protected_by,
             user_data_sha256=spec.user_data_sha256,
             disk_ids=spec.disk_ids,
             present_hardware=spec.virtual_hardware.stored(),
@@ -471,6 +472,7 @@ class SimulatedHypervisor(Hypervisor):
                 request={**record.request, **kept},
                 revision=record.revision,
                 protected=record.protected,
+                protected_by=record.protected_by,
                 user_data_sha256=record.user_data_sha256,
                 disk_ids=record.disk_ids,
             )

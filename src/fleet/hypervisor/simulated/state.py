@@ -22,7 +22,7 @@ _FIELDS: Final = (
     *("vcpus", "memory_mb", "rss_kb", "free_page_reporting"),
     *("disk_gb", "disk_occupied_mb", "pool", "data_disks", "detached_disks", "disk_ids", "image_sha256"),
     *("gpu_uuids", "pci_addresses", "hardware", "allowed_cpus", "present_hardware"),
-    *("request", "revision", "protected", "user_data_sha256"),
+    *("request", "revision", "protected", "protected_by", "user_data_sha256"),
 )
 # stored(0.5.0): its files spread the fields of a domain over these sections, by uuid.
 _OLD_SECTIONS: Final = ("details", "records", "hardware", "disks", "identities", "root_pools", "devices")

@@ -381,6 +381,7 @@ table(
     column("identity_uuid", Uuid, null=True, index=True, since=34),
     column("created_by", String(255), "", since=53),
     column("is_backup_waived", Boolean, "0", since=41),  # see `records/snapshots/unsaved_guests.py`
+    column("protected_by", String(8), null=True, since=52),
     index("namespace", "created_at"),
     index("namespace", "name", since=14),
     index("namespace", "updated_at", since=4),
@@ -468,6 +469,11 @@ table(
     column("verified_at", Moment, null=True, since=34),
     column("verify_requested_at", Moment, null=True, index=True, since=34),
     column("freeze_problem", String(255), null=True, index=True, since=48),
+    column("required", Boolean, "0", since=52),  # this and the next four: `snapshots/required_snapshots.py`
+    column("may_expire", Boolean, "0", since=52),
+    column("release_at", Moment, null=True, index=True, since=52),
+    column("wait_us", BigInteger, "0", since=52),
+    column("counted_at", Moment, "0", since=52),
     index("namespace", "name"),
     index("instance_uuid", "created_at"),
     index("state", "created_at"),
@@ -525,6 +531,7 @@ table(
     column("daily_window", String(11)),  # empty: at any time
     column("zone", String(64)),
     column("begins_at", Moment, "0", since=41),  # set in the policy of a new fleet
+    column("exception", String(16), null=True, since=52),  # NULL unless it is weaker than the cluster's
     since=34,
 )
 

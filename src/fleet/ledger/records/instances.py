@@ -26,6 +26,7 @@ from fleet.model.domains import present_virtual_hardware
 from fleet.model.domains.newer_record import DESTRUCTIVE_KINDS, PRESENT_STEP, VOIDING_STEP
 from fleet.model.guest import Guest, user_data_digest
 from fleet.model.hardware.hardware import Assignment
+from fleet.model.instances.protection import Protector, protector_of
 from fleet.model.instances.sizes import GuestSizes, Size
 from fleet.model.instances.stored_request import StoredRequest
 from fleet.model.lifecycle import LEGAL_INSTANCE, PAUSED, SLEEPING, InstanceState, Origin, RestartPolicy
@@ -49,7 +50,7 @@ _COLUMNS = """
     i.lost_from, i.uuid, i.namespace, i.name, i.cpus, i.memory_mb, i.disk_gb, i.image, i.node_id, n.name AS node,
     i.state, i.sleeping, i.wait_deadline_at, i.wait_reason, i.pause_reason, i.panicked, n.state AS node_state,
     i.placement_attempts, i.decision_id, i.error, i.created_at, i.updated_at, i.image_id, i.origin,
-    i.revision, i.protected, i.created_by, i.user_data_sha256 AS lost_user_data_sha256
+    i.revision, i.protected, i.protected_by, i.created_by, i.user_data_sha256 AS lost_user_data_sha256
 """
 _DOCUMENTS = ("i.request", "i.guest", "i.next_size", "i.unconfirmed_disks", "i.disk_ids", "i.disk_move", "i.rescue")
 _FROM = "FROM instances i LEFT JOIN nodes n ON n.id = i.node_id"
@@ -76,12 +77,12 @@ GUESTS = Sql(f"""
 """)
 INSERT = Insert("""
     INSERT INTO instances (uuid, namespace, name, cpus, memory_mb, disk_gb, image, request, state, node_id,
-                           decision_id, image_id, origin, protected, user_data_sha256, guest,
+                           decision_id, image_id, origin, protected, protected_by, user_data_sha256, guest,
                            shakenfist_request, descent, disk_ids, identity_uuid, revision, created_by,
                            created_at, updated_at)
     VALUES (:uuid, :namespace, :name, :cpus, :memory_mb, :disk_gb, :image, :request, :state, :node_id,
-            :decision_id, :image_id, :origin, :protected, :lost_user_data_sha256, :guest, :shakenfist_request,
-            :descent, :disk_ids, :identity_uuid, :revision, :created_by, {now}, {now})
+            :decision_id, :image_id, :origin, :protected, :protected_by, :lost_user_data_sha256, :guest,
+            :shakenfist_request, :descent, :disk_ids, :identity_uuid, :revision, :created_by, {now}, {now})
 """)
 INSERT_TAG = Insert("INSERT INTO instance_tags (instance_uuid, tag, value) VALUES (:uuid, :tag, :value)")
 RESTORE_USER_DATA = Sql("""
@@ -164,6 +165,7 @@ class InstanceView:
     node_state: str | None = field(default=None, compare=False)
     revision: int = 0  # grows with each change of its name, request, protection or node, and with a restore
     protected: bool = False
+    protected_by: Protector | None = None
     lost_user_data_sha256: str | None = None  # only of a rebuilt instance
     unconfirmed_disks: tuple[str, ...] = ()  # listed and charged, but the file may be missing or smaller
     disk_ids: DiskIds = field(default_factory=dict)
@@ -317,6 +319,7 @@ class NewInstance:
     state: InstanceState = InstanceState.CREATING  # an external instance starts as running
     origin: Origin = Origin.CREATED
     protected: bool = False
+    protected_by: Protector | None = None
     lost_user_data_sha256: str | None = None
     guest: Mapping[str, Any] | None = None  # what is known of a domain that exists already
     shakenfist_request: Mapping[str, Any] | None = None  # see `shakenfist_requests.py`
@@ -441,6 +444,7 @@ def insert(target: Connection | Batch, new: NewInstance, node_id: int | None, de
     values = {name: getattr(request, name) for name in ("name", "cpus", "memory_mb", "disk_gb", "image")}
     values |= {name: getattr(new, name) for name in ("uuid", "namespace", "image_id", "origin", "revision")}
     values |= {"protected": new.protected, "lost_user_data_sha256": new.lost_user_data_sha256}
+    values["protected_by"] = protector_of(new.protected_by, protected=new.protected)
     values["guest"] = to_json(new.guest) if new.guest else None
     values["shakenfist_request"] = to_json(new.shakenfist_request) if new.shakenfist_request else None
     values["descent"] = descents.to_column(new.descent)

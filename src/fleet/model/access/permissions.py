@@ -116,7 +116,10 @@ OF_OPTIONS: Final[Mapping[Permission, Holders]] = {
         needs_system=True,
     ),
     Permission.WAIVE_SAFEGUARDS: Holders(
-        "take a guest out of the backups, or say which copy of a disk is current", _ADMINS, needs_system=True
+        "lift the admin's protection, go below the cluster's snapshot policy, delete that policy's snapshots, "
+        "or say which copy of a disk is current",
+        _ADMINS,
+        needs_system=True,
     ),
 }
 TABLE: Final[Mapping[Permission, Holders]] = {**OF_ROUTES, **OF_OPTIONS}

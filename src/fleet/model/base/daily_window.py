@@ -65,3 +65,11 @@ class DailyWindow:
 
     def is_open(self, at_us: int) -> bool:
         return self.first_from(at_us).opens_at_us <= at_us
+
+    def includes(self, other: Self) -> bool:
+        """Windows in different zones shift against each other, so neither includes the other."""
+        if str(self.zone) != str(other.zone):
+            return False
+        lead = (other.start - self.start) % DAY
+        length = self.end - self.start
+        return length >= DAY or lead + (other.end - other.start) <= length

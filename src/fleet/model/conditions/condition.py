@@ -74,6 +74,7 @@ class ConditionKind(StrEnum):
     SNAPSHOT_OVERDUE = "snapshot_overdue"
     FREEZE_FAILED = "freeze_failed"
     GUESTS_UNSAVED = "guests_unsaved"
+    SNAPSHOTS_BELOW_POLICY = "snapshots_below_policy"
     BACKUP_OVERDUE = "backup_overdue"
     OFFSITE_FAILED = "offsite_failed"
     OFFSITE_OVERDUE = "offsite_overdue"
@@ -254,6 +255,11 @@ TRAITS: Final[dict[ConditionKind, Traits]] = {
         "cluster",
         "Guests that are older than a day have no good snapshot from the last eight days plus their schedule's "
         "interval, and the admin has not taken them out.",
+    ),
+    ConditionKind.SNAPSHOTS_BELOW_POLICY: Traits(
+        "cluster",
+        "A tenant's snapshot policy, or the snapshot settings of its guest, are weaker than the cluster's policy, and "
+        "the admin has neither accepted nor ended that.",
     ),
     ConditionKind.BACKUP_OVERDUE: Traits(
         "cluster",

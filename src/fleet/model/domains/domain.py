@@ -7,6 +7,7 @@ from typing import Any, Self
 
 from fleet.model.disks import DEFAULT_POOL, Disk, disks_from_json, pools_with_files, with_root
 from fleet.model.hardware.hardware import NO_HARDWARE, Assignment
+from fleet.model.instances.protection import Protector
 from fleet.model.instances.stored_request import StoredRequest
 from fleet.model.lifecycle import RestartPolicy
 from fleet.model.power.rescue import Rescue
@@ -66,6 +67,7 @@ class DomainRecord:
     request: StoredRequest  # without the name, the size and the user data
     revision: int | None
     protected: bool = False
+    protected_by: Protector | None = None  # stored(0.5.0): its domains record none
     user_data_sha256: str = ""
     disk_ids: DiskIds | None = None  # stored(0.3.0): its domains record none
 
@@ -127,6 +129,7 @@ class Domain(HasRecord):
     pci_addresses: tuple[str, ...] = ()  # host devices that are passed through
     revision: int | None = field(default=None, compare=False)  # of its `DomainRecord`; None: it has none
     protected: bool = field(default=False, compare=False)
+    protected_by: Protector | None = field(default=None, compare=False)
     user_data_sha256: str = field(default="", compare=False)
     disk_ids: DiskIds | None = field(default=None, compare=False)  # None: not recorded
     macs: tuple[str, ...] = field(default=(), compare=False)

@@ -11,6 +11,7 @@ from fleet.model.domains.driver_errors import Fault, HypervisorError, unfit_requ
 from fleet.model.domains.shared_cpu import HOST_MODEL, SharedCpu
 from fleet.model.hardware.hardware import NO_HARDWARE, Assignment
 from fleet.model.image import Firmware, Image, ImageFormat
+from fleet.model.instances.protection import Protector
 from fleet.model.instances.stored_request import StoredRequest
 from fleet.model.networks.interfaces import Interface
 from fleet.model.storage.disk_identity import DiskIds
@@ -60,8 +61,9 @@ class DomainSpec(HasRecord):
     virtio_disks: tuple[str, ...] = ()  # data disks that a new domain has on virtio, whatever its `disk_bus`
     panic_device: bool = False  # stored(0.1.0): its guests have none, and never get one
     request: StoredRequest = field(default_factory=StoredRequest)  # stored in the domain for a rebuild of the ledger
-    revision: int | None = None  # this and the next two are stored likewise
+    revision: int | None = None  # this and the next three are stored likewise
     protected: bool = False
+    protected_by: Protector | None = None
     user_data_sha256: str = ""
     disk_ids: DiskIds | None = None  # see `DomainRecord`
 

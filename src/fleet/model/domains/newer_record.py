@@ -19,6 +19,7 @@ from typing import Any, Final
 
 from fleet.model.domains.domain import DomainRecord
 from fleet.model.input_errors import invalid
+from fleet.model.instances.protection import Protector, protector_of
 from fleet.model.instances.stored_request import StoredRequest, only_fields, without_fields
 from fleet.model.instances.update import InstanceUpdate
 from fleet.model.lifecycle import OperationKind
@@ -55,6 +56,12 @@ def is_later(record: DomainRecord, revision: int) -> bool:
     return record.revision is not None and record.revision > revision
 
 
+def has_stronger_protection(record: DomainRecord, *, protected: bool, protected_by: Protector | None) -> bool:
+    if not protected:
+        return record.protected
+    return record.protected_by == Protector.ADMIN and protected_by == Protector.OWNER
+
+
 def request_with(stored: StoredRequest, record: DomainRecord) -> StoredRequest:
     """Return a stored request with the updates in the record. What is charged stays, for the comparison of domains.
 
@@ -87,11 +94,14 @@ def with_later_updates(record: DomainRecord, present: DomainRecord, changed: Col
     request |= only_fields(present.request, fields)
     if "virtual_hardware" in fields and (record.request.get("cdroms") or has_blank_disk(record.request)):
         request["virtual_hardware"] = {**request.get("virtual_hardware", {}), "drives": True}
+    sources = [record] if fields.isdisjoint({"protected", "protected_by"}) else [record, present]
+    protectors = [source.protected_by for source in sources if source.protected]
     return replace(
         record,
         name=present.name if "name" in fields else record.name,
         request=request,
-        protected=record.protected or ("protected" in fields and present.protected),
+        protected=bool(protectors),
+        protected_by=protector_of(*protectors, protected=bool(protectors)),
         revision=(record.revision or 0) + 1,  # the domain lacks these values
     )
 

@@ -97,6 +97,9 @@ class DiskSnapshot:
     firmware: Firmware
     scheduled: bool
     rotating: bool  # a later scheduled snapshot may replace it
+    required: bool = False  # by the cluster's policy, so a tenant cannot delete it
+    may_expire: bool = False  # that policy itself has taken it, after the upgrade
+    expires_at_us: int | None = None  # as the delete of its guest has announced
     state: DiskSnapshotState = DiskSnapshotState.CREATING
     frozen: bool = False  # a guest agent had frozen the file systems
     freeze_problem: str | None = None  # why the agent did not; None also if the guest was off, or had no agent

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from fleet.model.domains.board import FIRST_BOARD_VERSION
+from fleet.model.instances.protection import Protector
 from fleet.model.instances.stored_request import StoredRequest
 from fleet.model.request import InstanceRequest
 
@@ -23,6 +24,7 @@ class SavedGuest:
 
     request: StoredRequest  # its `SAVED_FIELDS`, with the `identity` that its successor gets
     protected: bool = False
+    protected_by: Protector | None = None  # stored(0.5.0): its snapshots name none
     lacks_user_data: bool = False  # it had some, which a rebuilt ledger had not got back yet
     had_tpm: bool = False  # the snapshot's variables are packed with its state, unless that was missing
     board_version: int = FIRST_BOARD_VERSION

@@ -19,9 +19,17 @@ class Coverage(StrEnum):
 
     UNCOVERED = "uncovered"  # nothing takes its snapshots
     OVERDUE = "overdue"
+    WEAKER = "weaker"  # than the cluster's policy, and the admin has not decided on that
     WAITING = "waiting"  # it has no good snapshot that is recent
     COVERED = "covered"
     NO_DISK = "no_disk"
+
+
+class PolicyException(StrEnum):
+    """The state of a tenant's policy, or of a guest's settings, that are weaker than the cluster's policy."""
+
+    UNDECIDED = "undecided"
+    ACCEPTED = "accepted"
 
 
 class Cover(StrEnum):

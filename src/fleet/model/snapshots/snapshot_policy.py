@@ -2,11 +2,14 @@
 
 from dataclasses import dataclass
 from datetime import UTC, tzinfo
+from math import ceil
 from typing import Final, NamedTuple
 
 from fleet.model.base.daily_window import DAY, DailyWindow
+from fleet.model.base.timestamps import format_duration
 from fleet.model.input_errors import invalid
 from fleet.model.snapshots.disk_snapshot import KEEP_DEFAULT
+from fleet.model.snapshots.snapshot_coverage import PolicyException
 
 CLUSTER: Final = "*"  # the scope of the cluster's policy; no namespace can have this name
 DAY_SECONDS: Final = 86_400
@@ -28,6 +31,7 @@ class SnapshotPolicy:
     window: str = ""  # empty: at any time
     zone: tzinfo = UTC  # `str` gives its name
     begins_at_us: int = 0  # no copy begins earlier; only the policy of a new fleet has this, until it is changed
+    exception: PolicyException | None = None  # None: it is no weaker than the cluster's, or it is the admin's own
 
     @property
     def namespace(self) -> str | None:
@@ -41,6 +45,20 @@ class SnapshotPolicy:
     @property
     def daily_window(self) -> DailyWindow | None:
         return DailyWindow.parse(self.window, self.zone) if self.window else None
+
+    @property
+    def in_words(self) -> str:
+        window = f", {self.window} {self.zone}" if self.window else ""
+        return f"every {format_duration(self.every_seconds)}, keep {self.keep}{window}"
+
+    @property
+    def longest_period_seconds(self) -> int:
+        """How far back the snapshots that it keeps of a guest reach."""
+        window = self.daily_window
+        if window is None or self.every_seconds >= DAY_SECONDS:
+            return self.every_seconds * self.keep
+        copies_per_day = ceil((window.end - window.start).total_seconds() / self.every_seconds)
+        return ceil(self.keep / copies_per_day) * DAY_SECONDS
 
     def check(self) -> None:
         """Raise InvalidRequest unless its values, each of which is valid, make a policy together."""
@@ -68,6 +86,15 @@ class SnapshotPolicy:
             earliest_us = max(since_us, self._next_after(window, last_at_us))
         coming = window.first_from(max(earliest_us, now_us))
         return Turn(max(coming.opens_at_us, earliest_us), window.first_from(earliest_us).closes_at_us)
+
+    def next_period_at_us(self, last_at_us: int, offset_us: int) -> int:
+        """Return when the period after that of a copy begins. `offset_us` is the guest's place in the interval."""
+        window = self.daily_window
+        if window is None:
+            every_us = self.every_seconds * 1_000_000
+            return last_at_us + every_us - (last_at_us - offset_us) % every_us
+        next_at_us = self._next_after(window, last_at_us)
+        return max(next_at_us, window.first_from(next_at_us).opens_at_us)
 
     def _next_after(self, window: DailyWindow, last_at_us: int) -> int:
         """Days are counted from window to window, so that neither a late copy nor summer time costs a night."""

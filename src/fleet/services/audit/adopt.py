@@ -161,6 +161,7 @@ def record_instance(
             state=state_of(domain),
             origin=origin,
             protected=domain.protected,
+            protected_by=domain.protected_by,
             revision=min(domain.revision, REVISION_MAX) + 1 if domain.revision else 0,  # the name may be new
             lost_user_data_sha256=domain.user_data_sha256[:SHA256_CHARACTERS] or None,
             guest=_facts_of(domain),

@@ -5,10 +5,11 @@
 | recovery follows the fence devices | is off, as after an upgrade: the fleet may never have switched a host |
 | the nightly snapshot policy        | covers only the namespaces that the store shows to have had a policy  |
 
+The policy stays for all if the store shows that the cluster had one, because it is the tenants' minimum.
 What the operator has set in the new ledger stays.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -22,6 +23,7 @@ from fleet.model.access.actor import Actor
 from fleet.model.config.recovery_defaults import AUTOMATIC_KEYS
 from fleet.model.domains.domain import Domain
 from fleet.model.errors import Conflict
+from fleet.model.snapshots.disk_snapshot import DiskSnapshot
 from fleet.model.snapshots.snapshot_coverage import RECENT_DAYS, PolicyUse
 from fleet.model.snapshots.snapshot_policy import CLUSTER
 from fleet.services.audit.adopt import namespace_of
@@ -62,9 +64,11 @@ def _narrow_policy(
     if nightly is None or not nightly.is_default:
         return
     namespace_by_guest = {domain.uuid: namespace_of(domain) for domain in domains if _follows_policy(domain)}
-    saved = _namespaces_saved_lately(db, store, namespace_by_guest)
+    recent = _scheduled_lately(db, store)
+    # A scheduled snapshot of a guest without a schedule of its own comes from a policy.
+    saved = {namespace_by_guest[one.instance_uuid] for one in recent if one.instance_uuid in namespace_by_guest}
     unsaved = set(namespace_by_guest.values()) - saved
-    if saved and not unsaved:
+    if (saved and not unsaved) or any(snapshot.required for snapshot in recent):
         yield "The snapshot policies are lost, so the nightly policy applies; `fleet snapshot policy show` has it."
         return
     if not dry_run:
@@ -87,18 +91,14 @@ def _follows_policy(domain: Domain) -> bool:
     return bool(domain.disk_gb) and not domain.adopted and not is_exempt
 
 
-def _namespaces_saved_lately(db: Database, store: DiskSnapshotStore, namespace_by_guest: Mapping[str, str]) -> set[str]:
-    """A scheduled snapshot of a guest without a schedule of its own comes from a policy."""
+def _scheduled_lately(db: Database, store: DiskSnapshotStore) -> list[DiskSnapshot]:
     since_us = now_us(db) - RECENT_DAYS * 86_400_000_000
     try:
         uuids = store.uuids()
     except Conflict:  # the rebuild of the snapshots reports this, and each unreadable manifest
-        return set()
-    saved = set()
+        return []
+    snapshots = []
     for uuid in uuids:
         with suppress(Conflict):
-            snapshot = store.manifest(uuid).snapshot
-            is_recent = snapshot.created_at_us >= since_us
-            if snapshot.scheduled and is_recent and snapshot.instance_uuid in namespace_by_guest:
-                saved.add(namespace_by_guest[snapshot.instance_uuid])
-    return saved
+            snapshots.append(store.manifest(uuid).snapshot)
+    return [snapshot for snapshot in snapshots if snapshot.scheduled and snapshot.created_at_us >= since_us]

@@ -20,7 +20,7 @@ NO_UPGRADE: Final = "none"
 _OPEN_WORK: Final = ("operations", "tasks")
 _OF_INSTANCES: Final = {
     **dict.fromkeys(("cpus", "memory_mb", "disk_gb"), "resized"),
-    **dict.fromkeys(("name", "request", "revision", "protected"), "updated"),
+    **dict.fromkeys(("name", "request", "revision", "protected", "protected_by"), "updated"),
     **dict.fromkeys(("state", "sleeping", "lost_from"), "another state"),
     "node_id": "moved",
 }

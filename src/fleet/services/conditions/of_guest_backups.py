@@ -1,4 +1,4 @@
-"""Guests without a backup, and scheduled snapshots that wait for a store."""
+"""Guests without a backup or below the cluster's policy, and scheduled snapshots that wait for a store."""
 
 from collections.abc import Iterator
 from functools import partial
@@ -14,16 +14,21 @@ from fleet.model.conditions.condition import ConditionKind as Kind
 from fleet.model.snapshots.snapshot_coverage import RECENT_DAYS
 from fleet.services.conditions.backup_severity import backup_severity_since
 from fleet.services.conditions.probes import Probe
+from fleet.services.disk_snapshots import undecided
 from fleet.services.disk_snapshots.sharing import why_no_store
 
 NAMES_MAX: Final = 10
 
 
 def probe(db: Database) -> Probe:
-    return Probe({Kind.SNAPSHOT_STORE_MISSING, Kind.GUESTS_UNSAVED}, partial(_find, db))
+    return Probe({Kind.SNAPSHOT_STORE_MISSING, Kind.GUESTS_UNSAVED, Kind.SNAPSHOTS_BELOW_POLICY}, partial(_find, db))
 
 
 def _find(db: Database) -> Iterator[Condition]:
+    if weaker := undecided.in_words(db, NAMES_MAX):
+        yield Condition(
+            kind=Kind.SNAPSHOTS_BELOW_POLICY, severity=Severity.WARNING, sentence=weaker, next_step=undecided.NEXT_STEP
+        )
     store_problem = why_no_store(db)
     if store_problem and (snapshot_policies.listing(db, None, 1) or snapshot_schedules.exist(db)):
         earlier = conditions.present(db).get(Kind.SNAPSHOT_STORE_MISSING)

@@ -9,16 +9,21 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records import images, instances, reached, short_ids
 from fleet.ledger.records.snapshots import (
     disk_snapshots,
+    required_snapshots,
     saved_guests,
     snapshot_checks,
+    snapshot_exceptions,
     snapshot_hosts,
+    snapshot_policies,
     snapshot_schedules,
 )
 from fleet.model.access.actor import SCHEDULE, Actor
+from fleet.model.access.permissions import Permission
 from fleet.model.access.reach import Reach
+from fleet.model.base.timestamps import format_minute
 from fleet.model.data_disks import DATA_DISKS_MAX, DataDisk, as_stored
 from fleet.model.disks import DEFAULT_POOL
-from fleet.model.errors import Conflict, NoSuch, NotFound
+from fleet.model.errors import Conflict, Forbidden, NoSuch, NotFound
 from fleet.model.image import Image
 from fleet.model.input_errors import invalid, shown
 from fleet.model.instances.new_virtual_hardware import as_in_snapshot
@@ -27,7 +32,7 @@ from fleet.model.snapshots.disk_snapshot import Content, DiskSnapshot, DiskSnaps
 from fleet.model.spelling import suggestion
 from fleet.names import qualified
 from fleet.services.base.context import Context
-from fleet.services.disk_snapshots import removal, sharing
+from fleet.services.disk_snapshots import expiry, removal, sharing
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.telemetry import get_logger, logged_errors
 
@@ -119,11 +124,12 @@ def completed_request(db: Database, namespace: str, request: InstanceRequest) ->
         raise invalid("disk_gb", f"must be at least {snapshot.disk_gb}, the size of snapshot {snapshot.name}")
     saved = saved_guests.get(db, snapshot.uuid)
     request = as_in_snapshot(request, snapshot, saved.request if saved else {})
+    saves_all = bool(snapshot.left_out) and snapshot_policies.minimum_for(db, namespace) is not None
     values = {
         "snapshot": snapshot.uuid,
         "image": snapshot.image,
         "disk_gb": request.disk_gb or snapshot.disk_gb,
-        "data_disks": _completed_disks(snapshot, request.data_disks),
+        "data_disks": _completed_disks(snapshot, request.data_disks, saves_all=saves_all),
     }
     if snapshot.pool != DEFAULT_POOL and "pool" not in request.model_fields_set:
         values["pool"] = snapshot.pool
@@ -133,10 +139,14 @@ def completed_request(db: Database, namespace: str, request: InstanceRequest) ->
     return request.model_copy(update=values), image
 
 
-def _completed_disks(snapshot: DiskSnapshot, requested: Sequence[DataDisk]) -> list[DataDisk]:
-    """Return the snapshot's data disks with the options that the request gives them, and then its further disks."""
+def _completed_disks(snapshot: DiskSnapshot, requested: Sequence[DataDisk], *, saves_all: bool) -> list[DataDisk]:
+    """Return the snapshot's data disks with the options that the request gives them, and then its further disks.
+
+    With `saves_all`, no disk inherits that snapshots leave it out.
+    """
+    inherited = [replace(disk, snapshot=disk.snapshot or saves_all) for disk in snapshot.data_disks]
     # A disk from `default`, and so each imported disk, names no pool.
-    disks = {disk["name"]: DataDisk.model_construct(**disk) for disk in as_stored(snapshot.data_disks)}
+    disks = {disk["name"]: DataDisk.model_construct(**disk) for disk in as_stored(inherited)}
     for index, given in enumerate(requested):
         original = disks.get(given.name, given)
         size_gb = given.size_gb or original.size_gb
@@ -155,7 +165,13 @@ def _completed_disks(snapshot: DiskSnapshot, requested: Sequence[DataDisk]) -> l
     return list(disks.values())
 
 
-def delete(ctx: Context, snapshot: DiskSnapshot, *, by: Actor) -> None:
+def delete(ctx: Context, snapshot: DiskSnapshot, *, may_waive: bool = False, by: Actor) -> None:
+    """Only with `may_waive` can it be one that the cluster's policy requires."""
+    if snapshot.required and not may_waive:
+        detail = f"the cluster's snapshot policy requires snapshot {snapshot.name}, so only the admin can delete it"
+        if snapshot.expires_at_us is not None:
+            detail += f"; it expires on {format_minute(snapshot.expires_at_us)}"
+        raise Forbidden(detail, permission=Permission.WAIVE_SAFEGUARDS)
     if snapshot.is_imported:
         disk_snapshots.abandon(ctx.database, snapshot.uuid)  # an unfinished one has no operation to cancel
     else:
@@ -177,11 +193,14 @@ def _delete(ctx: Context, snapshot: DiskSnapshot, *, reason: str, by: Actor) -> 
 
 
 def rotate(ctx: Context, instance_uuid: str) -> None:
-    """Delete the scheduled snapshots beyond the instance's `snapshot_keep`.
+    """Delete the scheduled snapshots beyond the instance's `snapshot_keep`, unless the cluster's policy requires them.
 
     One that is being read goes next time, and the last good one stays until a later one is good.
     """
     keep_last_copies(ctx.database, instance_uuid)
+    required_count = snapshot_exceptions.required_count(ctx.database, instance_uuid)
+    if required_count is not None:
+        required_snapshots.release_beyond(ctx.database, instance_uuid, required_count)
     for snapshot in disk_snapshots.beyond_rotation(ctx.database, instance_uuid):
         if snapshot.has_increments and _awaits_read_back(ctx.database, snapshot):
             continue
@@ -220,7 +239,7 @@ def keep_last_copies(db: Database, instance_uuid: str) -> None:
 
 
 def tidy(ctx: Context) -> None:
-    """Renew this host's marker, and remove what deleted and failed snapshots have left.
+    """Renew this host's marker, let snapshots expire, and remove what deleted and failed snapshots have left.
 
     A complete snapshot is removed only if its row says `deleted`. The lack of a row may mean that the ledger is behind.
     """
@@ -231,6 +250,8 @@ def tidy(ctx: Context) -> None:
         return
     store = sharing.proven_store(ctx)
     snapshot_hosts.forget_silent(db, sharing.SILENT_SECONDS_MAX)
+    with logged_errors(_log, "snapshots.not_expired"):
+        expiry.advance(db)
     with logged_errors(_log, "snapshots.hidden_files_left"):
         removal.reclaim(db, store)
     deleted = disk_snapshots.deleted(db)

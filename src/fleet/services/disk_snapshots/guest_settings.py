@@ -28,6 +28,7 @@ def of(instance: InstanceView) -> SavedGuest:
     return SavedGuest(
         request=request,
         protected=instance.protected,
+        protected_by=instance.protected_by,
         lacks_user_data=lacks_user_data,
         had_tpm="had_tpm" in instance.guest,
         board_version=board_version_of(instance.guest),

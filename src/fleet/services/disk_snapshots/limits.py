@@ -8,6 +8,7 @@
 
 The size of the store is what its snapshots use plus what is free for more. Other files there do not count.
 A deleted snapshot counts for as long as others need its files.
+One that the cluster's policy requires counts too, but only the store's space can refuse it.
 """
 
 from dataclasses import dataclass
@@ -43,14 +44,15 @@ class _Limit:
 
 def require_maximum(ctx: Context, new: DiskSnapshot) -> None:
     """Raise Conflict if the namespace has reached `SNAPSHOT_GB_MAX`. This does not touch the store."""
-    if (limit := _maximum(ctx)) is not None:
+    limit = None if new.required else _maximum(ctx)
+    if limit is not None:
         _require_under(ctx, limit, new, 0)
 
 
 def require_room(ctx: Context, store: DiskSnapshotStore, new: DiskSnapshot, needed_bytes: int = 0) -> None:
     """Raise Conflict if the snapshot may have no bytes now, or fewer than it needs."""
     free_bytes = store.require_space(needed_bytes)
-    limit = _lowest_limit(ctx, new.namespace, free_bytes)
+    limit = _lowest_limit(ctx, new, free_bytes)
     if limit is not None:
         _require_under(ctx, limit, new, needed_bytes)
 
@@ -58,7 +60,7 @@ def require_room(ctx: Context, store: DiskSnapshotStore, new: DiskSnapshot, need
 def reserve(ctx: Context, store: DiskSnapshotStore, sized: DiskSnapshot, written_bytes: int = 0) -> None:
     """Count the snapshot's size against its namespace, or raise Conflict. The store has `written_bytes` of it."""
     free_bytes = store.require_space(sized.stored_bytes - written_bytes) + written_bytes
-    limit = _lowest_limit(ctx, sized.namespace, free_bytes)
+    limit = _lowest_limit(ctx, sized, free_bytes)
     used_bytes = snapshot_usage.reserve(ctx.database, sized, None if limit is None else limit.size_bytes)
     if limit is not None and used_bytes is not None:
         raise limit.refusal(sized.namespace, used_bytes, sized.stored_bytes)
@@ -71,8 +73,10 @@ def _require_under(ctx: Context, limit: _Limit, new: DiskSnapshot, needed_bytes:
         raise limit.refusal(new.namespace, used_bytes, needed_bytes)
 
 
-def _lowest_limit(ctx: Context, namespace: str, free_bytes: int) -> _Limit | None:
-    limits = filter(None, (_maximum(ctx), _share(ctx, namespace, free_bytes)))
+def _lowest_limit(ctx: Context, new: DiskSnapshot, free_bytes: int) -> _Limit | None:
+    if new.required:
+        return None
+    limits = filter(None, (_maximum(ctx), _share(ctx, new.namespace, free_bytes)))
     return min(limits, key=lambda limit: limit.size_bytes, default=None)
 
 

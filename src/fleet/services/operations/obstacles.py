@@ -14,6 +14,7 @@ from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.queue import migration
 from fleet.ledger.records.task_state import maintenance_guests
 from fleet.model.errors import Busy, Conflict, FleetError, InstanceProtected, InvalidRequest, NeedsStop
+from fleet.model.instances.protection import way_to_lift
 from fleet.model.lifecycle import InstanceState, OperationKind, Origin
 from fleet.model.nodes.features import Feature
 from fleet.model.nodes.node import Scheduling
@@ -206,7 +207,7 @@ def _protected(situation: Situation, accepts: Accepts) -> FleetError | None:
     instance = situation.instance
     if not instance.protected:
         return None
-    remedy = f"after `fleet instance update {situation.instance.uuid} --unprotect`, it can {accepts.verb}"
+    remedy = f"after {way_to_lift(instance.uuid, instance.protected_by)}, it can {accepts.verb}"
     if instance.state not in accepts.states:
         remedy += ", once it is stopped"
     elif instance.pause_reason and Obstacle.PAUSED in accepts.refused_by:

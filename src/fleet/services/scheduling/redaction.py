@@ -270,7 +270,7 @@ _PAYLOAD: Final = fields(
     *("applies", "migrates", "fork", "forked_from", "method", "data_lost", "idle_seconds", "rss kb", "actual kb"),
     *("snapshot", "size_bytes", "frozen", "previous_disk_gb", "taken_of", "taken_of_name", "file", "names"),
     *("disk", "pool", "previous_pool", "size_gb", "previous_size_gb", "left_out_disks", "disks_left", "disks_added"),
-    *("drive", "image"),
+    *("drive", "image", "expires_on"),
     "session",  # of an attached console
     # namespaces, claims and keys
     *("namespace", "claim", *_LIMITS, "used_cpus", "used_memory_mb", "used_disk_gb", "coverage_state"),

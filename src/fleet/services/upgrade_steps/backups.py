@@ -1,9 +1,17 @@
-"""An existing fleet gets no snapshot policy unasked, but its guests without a backup become a condition."""
+"""An existing fleet gets no snapshot policy unasked, but its guests without a backup become a condition.
+
+So does what tenants have set below the cluster's policy. It stays in force until the admin decides.
+"""
+
+from typing import Final
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.snapshots import snapshot_policies, unsaved_guests
 from fleet.model.snapshots.snapshot_coverage import RECENT_DAYS
 from fleet.model.snapshots.snapshot_policy import CLUSTER
+from fleet.services.disk_snapshots import undecided
+
+WEAKER_LISTED_MAX: Final = 100
 
 
 def steps(db: Database) -> list[str]:
@@ -20,4 +28,6 @@ def steps(db: Database) -> list[str]:
             "`fleet instance update NAME --snapshot-policy off` as the admin, also if a tenant's guest has that "
             "value already."
         )
+    if weaker := undecided.in_words(db, WEAKER_LISTED_MAX):
+        found.append(f"{weaker} They stay in force, and coverage marks their guests. {undecided.NEXT_STEP}")
     return found

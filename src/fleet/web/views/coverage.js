@@ -1,5 +1,6 @@
 // The snapshot policies, and each guest with its last good snapshot.
 
+import { exceptionCell } from "../actions/snapshot-exception.js";
 import { mayChangePolicies, policyButtons, setPolicyButton } from "../actions/snapshot-policy.js";
 import { get, session } from "../lib/api.js";
 import { el } from "../lib/dom.js";
@@ -14,6 +15,7 @@ const POLL_SECONDS = 15; // The API sorts all guests for each page.
 const COVERAGES = {
   uncovered: { tone: "bad", words: "uncovered" },
   overdue: { tone: "bad", words: "overdue" },
+  weaker: { tone: "warn", words: "below the cluster's policy" },
   waiting: { tone: "warn", words: "waiting for a good snapshot" },
   covered: { tone: "good", words: "covered" },
   no_disk: { tone: "", words: "without a disk" },
@@ -28,12 +30,19 @@ const COVERS = {
   no_disk: "nothing: it has no disk",
 };
 
+const hasException = ({ exception }) => Boolean(exception);
+
+function guestException({ uuid, namespace, cover, exception }) {
+  return exceptionCell(exception, cover === "namespace_policy" ? { namespace } : { instance: uuid });
+}
+
 const policyTable = (policies) =>
   table(policies, (policy) => policy.namespace ?? "", {
     For: ({ namespace }) => (namespace ? namespaceLink(namespace) : el("b", "The cluster")),
     Every: (policy) => TIME.show(policy.every_seconds),
     Keeps: (policy) => String(policy.keep),
     Window: ({ window, zone }) => (window ? [window, el("small", zone)] : "any time"),
+    Exception: policies.some(hasException) && (({ namespace, exception }) => exceptionCell(exception, { namespace })),
     Actions: mayChangePolicies() && policyButtons,
   });
 
@@ -42,6 +51,7 @@ const guestTable = (guests) =>
     Guest: ({ uuid, name, namespace }) => [instanceLink(uuid, name), session.admin && el("small", namespace)],
     Coverage: ({ coverage }) => badge(coverage.replace("_", " "), COVERAGES[coverage]?.tone ?? ""),
     "Saved by": ({ cover }) => COVERS[cover] ?? cover,
+    Exception: guests.some(hasException) && guestException,
     "Last good snapshot": ({ last_good: last }) =>
       last ? [link(last.name, `snapshots/${last.uuid}`), el("small", when(last.taken_at))] : "none",
   });

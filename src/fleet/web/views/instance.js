@@ -113,7 +113,7 @@ export function instanceView(id) {
     const badges = [
       stateBadges(instance),
       instance.external && badge("external"),
-      instance.protected && badge("protected"),
+      instance.protected && badge(`protected by the ${instance.protected_by}`),
     ];
     const tabs = tabsOf(instance, operations.items, { withFigures, nameOfNetwork });
     return [

@@ -27,9 +27,10 @@ const isReady = ({ state }) => state === "ready";
 const isBeingTaken = (snapshot) => !isReady(snapshot) && !snapshot.imported;
 const source = ({ imported, instance_uuid: uuid, instance_name: name }) =>
   imported ? "imported" : instanceLink(uuid, name);
-const badges = ({ state, scheduled, spoiled, verifying }) => [
+const badges = ({ state, scheduled, required, spoiled, verifying }) => [
   spoiled ? badge("spoiled", "bad") : badge(state),
   scheduled && badge("scheduled"),
+  required && badge("required"),
   verifying && badge("verifying", "busy"),
 ];
 const hasIncrements = (snapshot) => snapshot.chain_bytes > snapshot.stored_bytes;
@@ -84,13 +85,19 @@ const freezeInWords = ({ frozen, freeze_problem: problem }) => {
   return problem ? `not frozen: ${problem}` : "not frozen";
 };
 
+function keptUntil({ expires_at: expiresAt, rotating, required }) {
+  if (expiresAt) return ["until it expires ", when(expiresAt)];
+  if (rotating) return "until later scheduled snapshots replace it";
+  return required ? "for the cluster's policy; only the admin can delete it" : "until you delete it";
+}
+
 const contentFacts = (snapshot) => ({
   File: snapshot.disks.length === 1 && `${fileSize(snapshot.size_bytes)}, qcow2`,
   "SHA-256": snapshot.disks.length === 1 && copyable(snapshot.sha256),
   Added: `${fileSize(snapshot.stored_bytes)}${hasIncrements(snapshot) ? ", on top of earlier snapshots" : ""}`,
   Verified: snapshot.verified_at ? when(snapshot.verified_at) : "not since it was stored",
   "File systems": freezeInWords(snapshot),
-  Kept: snapshot.rotating ? "until later scheduled snapshots replace it" : "until you delete it",
+  Kept: keptUntil(snapshot),
 });
 
 const damageNotice = ({ damaged_files: files }) =>

@@ -1,67 +1,24 @@
 """Snapshot policies, on a clock that the tests set. The window is 01:00-05:00 in UTC."""
 
-from contextlib import AbstractContextManager
-from typing import Any
-
 import pytest
 
-from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.records.access import namespaces
-from fleet.ledger.records.snapshots import coverage, snapshot_policies, snapshot_schedules
+from fleet.ledger.records.snapshots import coverage, snapshot_policies
 from fleet.model.access.actor import FLEET
 from fleet.model.instances.update import InstanceUpdate
-from fleet.model.snapshots.snapshot_policy import CLUSTER
 from fleet.services.operations.changes.update import update_instance
 from fleet.services.operations.snapshots import snapshot_schedule
 from fleet.services.operations.snapshots.snapshot_policy import WINDOW_CLOSED, PolicySweep
-from tests.support.databases import time_travel
 from tests.support.ledger.fleet_setup import execute, rows
 from tests.support.rigs import sites
 from tests.support.rigs.disk_snapshots import listed, stop, taken
+from tests.support.rigs.nights import DAY, Nights
 from tests.support.rigs.sites import Outage
 
 pytestmark = pytest.mark.system
 
 site = sites.site_on_emptied_ledger
-DAY = 86_400
-DAY_US = DAY * time_travel.SECOND_US
 REFUSES = {"failures": {"copy_out": {"probability": 1.0, "fault": "refused", "transient": False}}}
-
-
-class Nights:
-    def __init__(self, site: Outage) -> None:
-        self.site = site
-        self.first_midnight_us = (now_us(site.db) // DAY_US + 2) * DAY_US
-
-    def at(self, day: int, time: str) -> AbstractContextManager[int]:
-        hours, minutes = map(int, time.split(":"))
-        seconds = day * DAY + hours * 3600 + minutes * 60
-        return time_travel.still(self.site.db, self.first_midnight_us + seconds * time_travel.SECOND_US)
-
-    def set_policy(self, scope: str = CLUSTER, **values: Any) -> None:
-        values = {"every_seconds": DAY, "window": "01:00-05:00", **values}
-        snapshot_policies.change(self.site.db, scope, values, by="")
-
-    def start(self) -> list[str]:
-        """Run the reconciler once, and return the instances whose snapshot is queued."""
-        PolicySweep(self.site.db).advance()
-        snapshot_schedule.start_due(self.site.context)
-        queued = rows(self.site.db, "SELECT instance_uuid FROM operations WHERE finished_at IS NULL")
-        return [row["instance_uuid"] for row in queued]
-
-    def run(self, day: int, time: str = "01:00") -> list[str]:
-        """Return the instances whose snapshot was tried, in their order."""
-        tried = []
-        with self.at(day, time):
-            for _ in range(5):
-                tried += self.start()
-                self.site.work()
-        return tried
-
-    def overdue(self, day: int, time: str) -> list[str]:
-        with self.at(day, time):
-            PolicySweep(self.site.db).advance()
-            return [late.uuid for late in snapshot_schedules.most_overdue(self.site.db, None, 10).items]
 
 
 @pytest.fixture

@@ -50,6 +50,7 @@ from fleet.model.domains.board import BOARD_VERSION
 from fleet.model.domains.domain import Domain, DomainRecord, DomainState
 from fleet.model.domains.domain_spec import DomainSpec
 from fleet.model.domains.driver_errors import refused
+from fleet.model.instances.protection import protector_of
 from fleet.model.instances.sizes import MEMORY_STEP_MB, Size
 from fleet.model.instances.stored_request import StoredRequest
 from fleet.model.networks.interfaces import Interface
@@ -236,6 +237,8 @@ def record_metadata(record: DomainRecord) -> dict[str, str]:
         "protected": "yes" if record.protected else "no",
         "user_data_sha256": record.user_data_sha256,
     }
+    if record.protected_by is not None:
+        metadata["protected_by"] = str(record.protected_by)
     if record.disk_ids is not None:
         metadata["disk_ids"] = json.dumps(record.disk_ids)
     if basic_filters:
@@ -320,6 +323,7 @@ def read_definition(xml: str, persistent_xml: str | None = None) -> ParsedDomain
         image_sha256=metadata.get("image_sha256", ""),
         revision=revision,
         protected=metadata.get("protected") == "yes",
+        protected_by=protector_of(metadata.get("protected_by"), protected="protected_by" in metadata),
         user_data_sha256=metadata.get("user_data_sha256", ""),
         disk_ids=json.loads(metadata.get("disk_ids", "null")),
         macs=tuple(mac.get("address", "") for mac in domain.iterfind("devices/interface/mac")),

@@ -7,30 +7,33 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.records import reached
 from fleet.ledger.records.snapshots.disk_snapshots import IS_GOOD
-from fleet.ledger.records.snapshots.snapshot_policies import COVER, IS_EXTERNAL, JOIN_POLICY
+from fleet.ledger.records.snapshots.snapshot_exceptions import EXCEPTION
+from fleet.ledger.records.snapshots.snapshot_policies import COVER, IS_EXTERNAL, JOIN_MINIMUM, JOIN_POLICY
 from fleet.ledger.records.snapshots.snapshot_schedules import HAS_DISKS, IS_LATE
 from fleet.model.access.reach import Reach
-from fleet.model.snapshots.snapshot_coverage import RECENT_DAYS, Cover, Coverage
+from fleet.model.snapshots.snapshot_coverage import RECENT_DAYS, Cover, Coverage, PolicyException
 
 # Part of statements about an instance `i`. A snapshot that is older than this time is no backup.
 RECENT_SINCE = f"""({{now}} - {RECENT_DAYS * 86_400_000_000}
     - COALESCE((SELECT r.every_us FROM snapshot_schedules r WHERE r.instance_uuid = i.uuid), 0))"""
 _GUESTS = f"""
-    SELECT i.uuid, i.name, i.namespace, {COVER} AS cover,
+    SELECT i.uuid, i.name, i.namespace, {COVER} AS cover, {EXCEPTION} AS exception,
         EXISTS (SELECT 1 FROM snapshot_schedules s WHERE s.instance_uuid = i.uuid AND {IS_LATE}) AS is_late,
         (SELECT s.created_at FROM disk_snapshots s WHERE s.instance_uuid = i.uuid AND {IS_GOOD}
             ORDER BY s.created_at DESC LIMIT 1) AS saved_at,
         {RECENT_SINCE} AS recent_since
-    FROM instances i {JOIN_POLICY} WHERE {HAS_DISKS} AND NOT {IS_EXTERNAL}
+    FROM instances i {JOIN_POLICY} {JOIN_MINIMUM} WHERE {HAS_DISKS} AND NOT {IS_EXTERNAL}
         {reached.within("i.namespace", "i.uuid")} [AND i.uuid IN :uuids]
 """
-_COVERAGE = f"""CASE WHEN cover = '{Cover.NO_DISK}' THEN '{Coverage.NO_DISK}'
-    WHEN cover IN ('{Cover.NO_POLICY}', '{Cover.POLICY_OFF}', '{Cover.ADOPTED}') THEN '{Coverage.UNCOVERED}'
+_COVERAGE = f"""CASE WHEN cover = '{Cover.NO_DISK}' AND exception IS NULL THEN '{Coverage.NO_DISK}'
+    WHEN cover IN ('{Cover.NO_DISK}', '{Cover.NO_POLICY}', '{Cover.POLICY_OFF}', '{Cover.ADOPTED}')
+        THEN '{Coverage.UNCOVERED}'
     WHEN is_late THEN '{Coverage.OVERDUE}'
+    WHEN exception = '{PolicyException.UNDECIDED}' THEN '{Coverage.WEAKER}'
     WHEN saved_at >= recent_since THEN '{Coverage.COVERED}' ELSE '{Coverage.WAITING}' END"""
 _RANKS = " ".join(f"WHEN '{coverage}' THEN {rank}" for rank, coverage in enumerate(Coverage))
 LIST = Sql(f"""
-    SELECT uuid, name, namespace, cover, {_COVERAGE} AS coverage FROM ({_GUESTS}) guests
+    SELECT uuid, name, namespace, cover, exception, {_COVERAGE} AS coverage FROM ({_GUESTS}) guests
     ORDER BY CASE {_COVERAGE} {_RANKS} END, saved_at, namespace, name, uuid LIMIT :limit OFFSET :skipped
 """)
 COUNT = Sql(f"SELECT {_COVERAGE} AS coverage, COUNT(*) AS guests FROM ({_GUESTS}) guests GROUP BY 1")
@@ -43,6 +46,7 @@ class GuestCoverage:
     namespace: str
     cover: Cover
     coverage: Coverage
+    exception: PolicyException | None
 
 
 def listing(

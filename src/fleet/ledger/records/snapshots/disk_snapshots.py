@@ -40,11 +40,13 @@ from fleet.model.snapshots.disk_snapshot import (
     Link,
 )
 from fleet.model.snapshots.saved_guest import SavedGuest
+from fleet.model.snapshots.snapshot_policy import CLUSTER
 from fleet.names import SYSTEM
 
 ROWS_MAX = 500  # of one clean-up, rotation or search
 BASES_MAX = 300  # new chains avoid the last nights of this many others in each state
 ROTATION = "rotation"  # as the reason for a delete
+EXPIRY = "expiry"  # likewise
 
 _IS_RECEIVING = f"taken_at > {{now}} - {IMPORT_IDLE_SECONDS_MAX * 1_000_000}"
 _IS_BEING_TAKEN = f"""(
@@ -53,7 +55,7 @@ _IS_BEING_TAKEN = f"""(
 COUNTS = f"(s.state = 'ready' OR (s.state = 'creating' AND {_IS_BEING_TAKEN}))"
 _PLAIN = """uuid, name, namespace, instance_uuid, instance_name, operation_uuid, cpus, memory_mb, disk_gb, image,
     image_id, firmware, scheduled, state, frozen, size_bytes, sha256, variables_size_bytes, variables_sha256,
-    data_disks, freeze_problem"""
+    data_disks, freeze_problem, may_expire"""
 _VALUES = ", ".join(f":{name.strip()}" for name in _PLAIN.split(","))
 IS_SPOILED = """(
     EXISTS (SELECT 1 FROM snapshot_checks c WHERE c.snapshot_uuid = s.uuid AND c.damage IS NOT NULL)
@@ -61,9 +63,15 @@ IS_SPOILED = """(
         SELECT 1 FROM snapshot_holds h JOIN snapshot_checks c ON c.snapshot_uuid = h.snapshot_uuid AND c.disk = h.disk
         WHERE h.holder = s.uuid AND c.damage IS NOT NULL))"""
 IS_GOOD = f"(s.state = 'ready' AND NOT {IS_SPOILED})"
+# A snapshot's own time never goes back, so after a clock that was ahead only its operation has the true one.
+REQUESTED_AT = "COALESCE((SELECT o.created_at FROM operations o WHERE o.uuid = s.operation_uuid), s.created_at)"
 _SELECT_ANY = f"""
     SELECT {_PLAIN}, created_at, taken_at, descent, links, kept_disks, verified_at, verify_requested_at,
         {IS_SPOILED} AS spoiled,
+        s.required AND EXISTS (SELECT 1 FROM snapshot_policies p WHERE p.scope = '{CLUSTER}') AS required,
+        CASE WHEN s.may_expire AND s.rotating AND s.release_at IS NOT NULL AND NOT EXISTS (
+            SELECT 1 FROM instances i WHERE i.uuid = s.instance_uuid AND i.state NOT IN ('deleting', 'deleted'))
+            THEN s.release_at END AS expires_at,
         rotating AND EXISTS (SELECT 1 FROM instances i WHERE i.uuid = s.instance_uuid AND i.state <> 'deleted')
             AS rotating
     FROM disk_snapshots s
@@ -132,7 +140,7 @@ LATEST_UNFROZEN = Sql(f"""
             WHERE later.instance_uuid = s.instance_uuid AND later.created_at > s.created_at AND later.state = 'ready')
 """)
 HAS_MORE_ROWS = Sql("SELECT 1 FROM disk_snapshots LIMIT 1 OFFSET :count")
-LOCK = Sql("SELECT state, rotating, pinned FROM disk_snapshots WHERE uuid = :uuid {for_update}")
+LOCK = Sql("SELECT state, rotating, pinned, release_at FROM disk_snapshots WHERE uuid = :uuid {for_update}")
 HOLD = Sql("SELECT 1 FROM disk_snapshots WHERE uuid = :uuid AND state = 'ready' {share}")
 # An instance that is created from a snapshot needs it until it has a guest, even while it has no operation.
 READERS = Sql("""
@@ -148,9 +156,9 @@ _AFTER_LAST = """{greatest}({now},
     (SELECT COALESCE(MAX(s.created_at), 0) + 1 FROM disk_snapshots s WHERE s.instance_uuid = :instance_uuid))"""
 INSERT = Sql(f"""
     INSERT INTO disk_snapshots ({_PLAIN}, links, sums_bytes, kept_disks, kept_bytes, rotating, descent, taken_at,
-        created_at)
+        required, created_at)
     SELECT {_VALUES}, :links, :sums_bytes, :kept_disks, :kept_bytes, :rotating, :descent, :taken_at_us,
-        COALESCE(NULLIF(:created_at_us, 0), {_AFTER_LAST})
+        :required, COALESCE(NULLIF(:created_at_us, 0), {_AFTER_LAST})
     FROM namespaces WHERE namespaces.name = :namespace AND NOT EXISTS (
         SELECT 1 FROM disk_snapshots s WHERE s.namespace = :namespace AND s.name = :name AND {COUNTS}
             AND :state <> 'hidden' {reached.has_tag("s.instance_uuid")})
@@ -178,7 +186,7 @@ LEAVE_ROTATION = Sql("UPDATE disk_snapshots SET rotating = 0 WHERE rotating = 1 
 KEEP = Sql("UPDATE disk_snapshots SET rotating = 0 WHERE uuid = :uuid AND rotating = 1 AND state = 'ready'")
 DELETE = Sql("UPDATE disk_snapshots SET state = 'deleted' WHERE uuid = :uuid")
 HIDE = Sql("""
-    UPDATE disk_snapshots SET state = 'hidden', rotating = 0, verify_requested_at = NULL,
+    UPDATE disk_snapshots SET state = 'hidden', rotating = 0, verify_requested_at = NULL, release_at = NULL,
         kept_bytes = size_bytes + variables_size_bytes + sums_bytes
     WHERE uuid = :uuid
 """)
@@ -312,7 +320,10 @@ def latest_within(db: Database, span: Span) -> DiskSnapshot | None:
 def beyond_rotation(source: Source, instance_uuid: str, *, coming: int = 0) -> list[DiskSnapshot]:
     """Return the snapshots that an instance's schedule no longer keeps once it has `coming` more."""
     keep = snapshot_schedules.keep(source, instance_uuid)
-    return [] if keep is None else _load(ROTATING, source, instance=instance_uuid, kept=keep - coming)
+    if keep is None:
+        return []
+    beyond = _load(ROTATING, source, instance=instance_uuid, kept=keep - coming)
+    return [snapshot for snapshot in beyond if not snapshot.required]
 
 
 def scheduled_with_data_disks(db: Database, instance_uuid: str) -> list[DiskSnapshot]:
@@ -397,7 +408,9 @@ def delete(db: Database, snapshot: DiskSnapshot, *, reason: str, by: Actor) -> N
         row = LOCK.first(conn, uuid=snapshot.uuid)
         if row is None or row["state"] != DiskSnapshotState.READY:
             return
-        if reason == ROTATION and not row["rotating"]:
+        if reason == EXPIRY and row["release_at"] is None:
+            raise Conflict(f"snapshot {snapshot.name} no longer expires")
+        if reason in {ROTATION, EXPIRY} and not row["rotating"]:
             raise Conflict(f"snapshot {snapshot.name} has just left the rotation")
         if reason == ROTATION and _is_last_good(conn, snapshot):
             raise Conflict(f"snapshot {snapshot.name} is the last good one of its instance")

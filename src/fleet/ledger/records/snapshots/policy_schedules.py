@@ -18,10 +18,11 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Record, Sql, from_row, newest_of_states
 from fleet.ledger.records.snapshots import snapshot_schedules
-from fleet.ledger.records.snapshots.disk_snapshots import IS_GOOD, LEAVE_ROTATION
-from fleet.ledger.records.snapshots.snapshot_policies import COLUMNS, COVER, JOIN_POLICY, policy_of
+from fleet.ledger.records.snapshots.disk_snapshots import IS_GOOD, LEAVE_ROTATION, REQUESTED_AT
+from fleet.ledger.records.snapshots.snapshot_policies import COLUMNS, COVER, JOIN_MINIMUM, JOIN_POLICY, policy_of
 from fleet.model.snapshots.snapshot_coverage import Cover
 from fleet.model.snapshots.snapshot_policy import SnapshotPolicy
+from fleet.names import SYSTEM
 
 IN_USE = Sql("""
     SELECT EXISTS (SELECT 1 FROM snapshot_policies WHERE begins_at <= {now})
@@ -33,17 +34,29 @@ PAGE = newest_of_states(
     ORDER BY created_at DESC, uuid DESC LIMIT :limit""",
     snapshot_schedules.STATES_WITH_DISKS,
 )
-# A snapshot's own time never goes back, so after a clock that was ahead only its operation has the true one.
 READ = Sql(f"""
     SELECT i.uuid, {COVER} AS cover, {COLUMNS},
         r.policy, r.policy_window, r.every_us, r.keep AS row_keep, r.covered_at, r.saved_at, r.opens_at, r.due_at,
         (SELECT s.created_at FROM disk_snapshots s WHERE s.instance_uuid = i.uuid AND {IS_GOOD}
             ORDER BY s.created_at DESC LIMIT 1) AS last_good_at,
-        (SELECT COALESCE((SELECT o.created_at FROM operations o WHERE o.uuid = s.operation_uuid), s.created_at)
-            FROM disk_snapshots s WHERE s.instance_uuid = i.uuid AND s.scheduled = 1 AND {IS_GOOD}
+        (SELECT {REQUESTED_AT} FROM disk_snapshots s WHERE s.instance_uuid = i.uuid AND s.scheduled = 1 AND {IS_GOOD}
             ORDER BY s.created_at DESC LIMIT 1) AS last_scheduled_at
     FROM instances i {{by_primary_key}} {JOIN_POLICY} LEFT JOIN snapshot_schedules r ON r.instance_uuid = i.uuid
     WHERE i.uuid IN :uuids
+""")
+# Each change of an interval plans the next snapshot anew, so a tenant could put it off for ever.
+PUT_OFF = Sql(f"""
+    SELECT i.uuid FROM instances i {{by_primary_key}} JOIN snapshot_schedules r ON r.instance_uuid = i.uuid
+        {JOIN_MINIMUM}
+    WHERE i.uuid IN :uuids AND i.namespace <> '{SYSTEM}' AND minimum.begins_at <= {{now}}
+        AND r.opens_at IS NULL AND r.due_at > {{now}}
+        AND {{now}} - {{greatest}}(r.every_us, minimum.every_seconds * 1000000)
+            - {snapshot_schedules.OVERDUE_SECONDS * 1_000_000} > COALESCE(
+                (SELECT MAX(s.created_at) FROM disk_snapshots s
+                    WHERE s.instance_uuid = i.uuid AND s.scheduled = 1 AND s.state = 'ready'), i.created_at)
+""")
+MAKE_DUE = Sql("""
+    UPDATE snapshot_schedules SET due_at = {now}, attempt_at = {now} WHERE instance_uuid IN :uuids AND opens_at IS NULL
 """)
 # The instance may have got a schedule of its own since it was read. Neither statement touches that.
 INSERT = Sql(f"""
@@ -99,6 +112,12 @@ def page(db: Database, before: tuple[int, str] | None, limit: int) -> list[tuple
 
 def read(db: Database, uuids: Collection[str]) -> list[Guest]:
     return [_guest(row) for row in READ.all(db, uuids=uuids)]
+
+
+def catch_up(db: Database, uuids: Collection[str]) -> None:
+    """Make the snapshots of tenants' guests due that have had none for longer than the cluster's policy allows."""
+    if put_off := PUT_OFF.scalars(db, uuids=uuids):
+        db.unit(lambda conn: MAKE_DUE.run(conn, uuids=put_off))
 
 
 def write(db: Database, changes: Sequence[Change]) -> None:

@@ -1,12 +1,13 @@
 """The column `guest_settings` of disk snapshots. It can have 1 MiB and holds secrets, so no list reads it."""
 
 import json
-from dataclasses import asdict
+from dataclasses import asdict, replace
 
 from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Batch, Source, Sql, to_json
+from fleet.model.instances.protection import protector_of
 from fleet.model.snapshots.saved_guest import SavedGuest
 
 GET = Sql("SELECT guest_settings FROM disk_snapshots WHERE uuid = :uuid")
@@ -17,7 +18,10 @@ SET = Sql("UPDATE disk_snapshots SET guest_settings = :settings WHERE uuid = :uu
 def get(source: Source, snapshot_uuid: str) -> SavedGuest | None:
     """None: the snapshot is imported. stored(0.4.0): its snapshots have no settings either."""
     stored = GET.scalar(source, uuid=snapshot_uuid)
-    return SavedGuest(**json.loads(stored)) if stored else None
+    if not stored:
+        return None
+    guest = SavedGuest(**json.loads(stored))
+    return replace(guest, protected_by=protector_of(guest.protected_by, protected=guest.protected))
 
 
 def exists(source: Source, snapshot_uuid: str) -> bool:

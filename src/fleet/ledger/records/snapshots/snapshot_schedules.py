@@ -16,6 +16,7 @@ from fleet.ledger.db.statements import Batch, Source, Sql, from_row
 from fleet.ledger.records import reached
 from fleet.ledger.records.snapshots.snapshot_policies import IS_UNDER_POLICY, JOIN_POLICY
 from fleet.model.access.reach import Reach
+from fleet.model.operations.operation import SCHEDULED
 from fleet.model.snapshots.disk_snapshot import KEEP_DEFAULT
 
 RETRY_SECONDS = 900  # after a failed attempt, unless the interval is shorter
@@ -61,11 +62,16 @@ NEED = Sql(f"""
 """)
 FORGET_NEED = Sql("UPDATE snapshot_schedules SET needed_bytes = 0 WHERE instance_uuid = :uuid")
 # In a window, the guest that has been unsaved longest goes first. A retry goes to the end, or a guest whose copy always
-# fails would take the whole night. A schedule without a window overtakes them all before it is overdue.
-_RANK = f"""CASE WHEN s.attempt_at <= s.opens_at THEN s.saved_at
-    WHEN s.opens_at IS NULL AND s.attempt_at < {{now}} - {OVERDUE_SECONDS * 1_000_000 // 2} THEN -1
+# fails would take the whole night. A schedule without a window overtakes them all before it is overdue, except those
+# that are about to miss their window, or have missed one. So frequent schedules cannot crowd the policy out.
+_HAS_WAITED = f"s.attempt_at < {{now}} - {OVERDUE_SECONDS * 1_000_000 // 2}"
+_RANK = f"""CASE WHEN s.attempt_at <= s.opens_at AND s.due_at < {{now}} + {OVERDUE_SECONDS * 1_000_000}
+        THEN s.saved_at - {{now}}
+    WHEN s.attempt_at <= s.opens_at THEN s.saved_at
+    WHEN s.opens_at IS NULL AND {_HAS_WAITED} THEN -1
     ELSE s.attempt_at END"""
-# Only the first of each node is needed: a node gets one scheduled snapshot at a time.
+# Only the first of each node is needed: a node gets one scheduled snapshot at a time. It gives way to manual
+# snapshots for a while, and then queues behind them, because these may never pause.
 DUE = Sql(f"""
     SELECT uuid FROM (
         SELECT i.uuid, s.attempt_at, {_RANK} AS place,
@@ -75,10 +81,10 @@ DUE = Sql(f"""
             AND n.state = 'active' AND n.scheduling <> 'draining'
             AND NOT EXISTS (
                 SELECT 1 FROM operations o WHERE o.node_id = i.node_id AND o.state IN ('pending', 'running')
-                    AND o.kind = 'snapshot')
+                    AND o.kind = 'snapshot' AND (o.step = '{SCHEDULED}' OR NOT {_HAS_WAITED}))
             AND NOT EXISTS (
                 SELECT 1 FROM operations o WHERE o.instance_uuid = i.uuid AND o.state IN ('pending', 'running')
-                    AND o.kind <> 'clean')
+                    AND o.kind <> 'clean' AND NOT (o.kind = 'snapshot' AND {_HAS_WAITED}))
     ) waiting WHERE turn = 1 ORDER BY place, attempt_at LIMIT :limit
 """)
 HAS_DISKS = f"i.state IN {STATES_WITH_DISKS}"

@@ -1,7 +1,7 @@
 """The guests without a backup, and the admin's word that a guest needs none.
 
-A tenant may take its guest out of the policy, but only the admin's `off` ends the condition. All keys of the namespace
-`system` are the admin's, so only a tenant's guest needs the column `is_backup_waived`.
+Only the admin's `off` ends the condition. The namespace `system` is the admin's own, so only a tenant's guest needs the
+column `is_backup_waived`. It also says that the admin accepts settings below the cluster's policy.
 """
 
 from collections.abc import Collection
@@ -33,7 +33,7 @@ OLDEST = Sql(f"""
             WHERE s.instance_uuid = i.uuid AND s.created_at >= {RECENT_SINCE} AND {IS_GOOD})
     ORDER BY i.created_at, i.uuid LIMIT :limit
 """)
-WAIVE = Sql(f"UPDATE instances SET is_backup_waived = 1 WHERE uuid IN :uuids AND {_IS_OFF}")
+WAIVE = Sql("UPDATE instances SET is_backup_waived = 1 WHERE uuid IN :uuids")
 END_WAIVER = Sql("UPDATE instances SET is_backup_waived = 0 WHERE uuid = :uuid")
 
 
@@ -50,5 +50,5 @@ def oldest(db: Database, limit: int, *, with_scheduled: bool = True) -> Excerpt[
 
 
 def waive(db: Database, uuids: Collection[str]) -> None:
-    """Record the admin's consent to a guest's `snapshot_policy: off`. Turning the policy on ends the consent."""
+    """Record the admin's consent to the guests' snapshot settings. A change of `snapshot_policy` ends the consent."""
     db.unit(lambda conn: WAIVE.run(conn, uuids=uuids))

@@ -20,6 +20,7 @@ SMALL_FLEET_GUESTS: Final = 500  # counting reads the row of each guest
 _SHORTFALLS: Final = {
     Coverage.UNCOVERED: "uncovered",
     Coverage.OVERDUE: "overdue",
+    Coverage.WEAKER: "below the cluster's policy",
     Coverage.WAITING: "waiting for a good snapshot",
 }
 
@@ -29,6 +30,7 @@ class GuestBackups:
     summary: str
     uncovered: int
     overdue: int
+    weaker: int
     waiting: int
     covered: int
 
@@ -81,6 +83,7 @@ def _summarised(counts: Mapping[Coverage, int], remark: str | None) -> GuestBack
         summary=", ".join(parts) if total else "none has a disk",
         uncovered=counts[Coverage.UNCOVERED],
         overdue=counts[Coverage.OVERDUE],
+        weaker=counts[Coverage.WEAKER],
         waiting=counts[Coverage.WAITING],
         covered=counts[Coverage.COVERED],
     )

@@ -64,9 +64,12 @@ class Updated:
 
 
 def update_instance(
-    ctx: Context, uuid: str, namespace: str | None, wanted: InstanceUpdate, *, by: Actor
+    ctx: Context, uuid: str, namespace: str | None, wanted: InstanceUpdate, *, may_waive: bool = False, by: Actor
 ) -> Updated | Refusal:
-    """Raises ConstraintsBroken unless the update is forced. A refusal means that its nodes stayed locked."""
+    """Raises ConstraintsBroken unless the update is forced. A refusal means that its nodes stayed locked.
+
+    `may_waive`: the caller holds and lifts the admin's protection, and may go below the cluster's snapshot policy.
+    """
     db = ctx.database
     instance = own_instance(db, uuid, namespace)
     _require_allowed(instance, wanted, is_admin=namespace is None)
@@ -92,6 +95,7 @@ def update_instance(
             with_rules=config.enforces_rules,
             by=by,
             reset_id=reset_id,
+            may_waive=may_waive,
         )
         if isinstance(result, UpdateResult):
             break
@@ -120,7 +124,7 @@ def update_instance(
     warnings += _firmware_warnings(result, wanted)
     if not wanted.dry_run:  # also without a change: this may repeat a request whose process died after its commit
         ctx.fault("api_after_update_commit_before_wake")
-        if namespace is None and wanted.snapshot_policy is PolicyUse.OFF:
+        if result.is_exception or (may_waive and wanted.snapshot_policy is PolicyUse.OFF):
             unsaved_guests.waive(db, [uuid])
         wake_worker(ctx, result.after)
         if wanted.fixed_addresses or wanted.floating_addresses:

@@ -15,6 +15,7 @@ from fleet.ledger.records.instance_queries import instance_names
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.queue import forks
 from fleet.ledger.records.requests.idempotency import Keyed
+from fleet.ledger.records.snapshots import snapshot_policies
 from fleet.ledger.records.task_state import maintenance_guests
 from fleet.model.access.actor import Actor
 from fleet.model.capacity.admission import Admitted
@@ -116,9 +117,10 @@ def fork(
         size = larger(Size(request.cpus, request.memory_mb, request.disk_gb), _size_of_copy(ctx.database, source))
         if has_cores_or_pages:
             size = size._replace(cpus=request.cpus, memory_mb=request.memory_mb)
-        reserved = request.model_copy(
-            update={**size._asdict(), "pool": source.pool, "data_disks": as_requested(source.data_disks)}
-        )
+        disks = source.data_disks
+        if not all(disk.snapshot for disk in disks) and snapshot_policies.minimum_for(ctx.database, source.namespace):
+            disks = tuple(replace(disk, snapshot=True) for disk in disks)  # an exception is for one guest only
+        reserved = request.model_copy(update={**size._asdict(), "pool": source.pool, "data_disks": as_requested(disks)})
         if source.cdroms:  # a rebuilt ledger may lack an ISO that the source names
             names = [cdrom.name if cdrom else "" for cdrom in images.in_drives(ctx.database, source.uuid)]
             reserved = reserved.model_copy(update={"cdroms": names})

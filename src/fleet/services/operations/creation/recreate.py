@@ -10,7 +10,7 @@ from fleet.ledger.records import images, operations
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instance_queries import identities, instance_names
 from fleet.ledger.records.requests.idempotency import Keyed
-from fleet.ledger.records.snapshots import saved_guests
+from fleet.ledger.records.snapshots import saved_guests, snapshot_policies
 from fleet.model.access.actor import Actor
 from fleet.model.capacity.ceilings import lowered_limits
 from fleet.model.errors import AddressTaken, Conflict, NameTaken
@@ -21,6 +21,8 @@ from fleet.model.nodes.trial_node import KIND_LABEL, is_simulated_in_trial
 from fleet.model.request import PlacementRequest, parse_stored_request
 from fleet.model.snapshots.disk_snapshot import DiskSnapshot
 from fleet.model.snapshots.saved_guest import SAVED_FIELDS, SavedGuest
+from fleet.model.snapshots.snapshot_coverage import PolicyUse
+from fleet.model.snapshots.snapshot_minimum import GuestChoices
 from fleet.model.virtual_hardware import with_cdrom
 from fleet.services.base.context import Context
 from fleet.services.base.idempotency import RetryKey, once
@@ -99,6 +101,12 @@ def prepared(
     if _has_lost_pin(ctx, request):
         not_restored.append("its pin: that node is removed or missing")
         request = request.model_copy(update={"placement": request.placement.model_copy(update={"node": None})})
+    minimum = snapshot_policies.minimum_for(db, namespace)
+    if minimum and (shortfall := minimum.schedule_shortfall(GuestChoices.of(saved.request))):
+        not_restored.append(f"the setting that {shortfall}: the cluster's snapshot policy is a minimum")
+        request = request.model_copy(
+            update={"snapshot_every_seconds": 0, "snapshot_keep": 0, "snapshot_policy": PolicyUse.ON}
+        )
     request = _on_its_kind_of_trial_node(ctx, snapshot, request)
     # The cluster's defaults do not apply: a value that the saved request leaves out was the guest's own.
     values = {**lowered, "name": name or request.name, "cdroms": cdroms}
@@ -108,7 +116,8 @@ def prepared(
         instance_names.require_free(db, namespace, completed.name)
     except NameTaken as error:
         raise NameTaken(f"{error.detail}; rename it, or give this guest another name", **error.extra) from None
-    return Recreation(replace(new, instance=replace(new.instance, protected=saved.protected)), not_restored)
+    instance = replace(new.instance, protected=saved.protected, protected_by=saved.protected_by)
+    return Recreation(replace(new, instance=instance), not_restored)
 
 
 def _never_saved(snapshot: DiskSnapshot, saved: SavedGuest | None) -> list[str]:

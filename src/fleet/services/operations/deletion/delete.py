@@ -15,6 +15,7 @@ from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import CancelRequest, Ending, NewOperation
 from fleet.ledger.records.queue import copies, migration, queue_order
+from fleet.ledger.records.snapshots import required_snapshots
 from fleet.model.access.actor import Actor
 from fleet.model.disks import DEFAULT_POOL, pools_with_files
 from fleet.model.errors import Conflict, OperationLeaseLost
@@ -28,6 +29,7 @@ from fleet.model.operations.operation import (
 )
 from fleet.model.operations.operation_params import DestructiveParams
 from fleet.services.base.context import Context
+from fleet.services.disk_snapshots import expiry
 from fleet.services.operations.acceptance import require_accepted
 from fleet.services.operations.deletion import orphaned_disks
 from fleet.services.operations.deletion.clean import kept_events
@@ -59,9 +61,23 @@ def delete_instance(
 ) -> AcceptedRequest:
     """Start a delete. An adopted guest keeps its disks unless `delete_disks` is set."""
     db = ctx.database
-    for _ in range(TRIES_MAX):
-        instance = own_instance(db, uuid, namespace)
-        require_deletable(db, instance)
+    instance = own_instance(db, uuid, namespace)
+    require_deletable(db, instance)
+    expiring = expiry.set_date(db, uuid) if instance.disk_gb else None
+    accepted = _request(ctx, instance, delete_disks=delete_disks, by=by)
+    if expiring is None:
+        return accepted
+    required_snapshots.record_expiry(db, uuid, expiring, by=by)
+    return replace(accepted, warnings=(*accepted.warnings, expiry.announcement(expiring)))
+
+
+def _request(ctx: Context, instance: InstanceView, *, delete_disks: bool, by: Actor) -> AcceptedRequest:
+    db = ctx.database
+    uuid = instance.uuid
+    for attempt in range(TRIES_MAX):
+        if attempt:
+            instance = own_instance(db, uuid, None)
+            require_deletable(db, instance)
         step = ""
         if instance.origin is Origin.ADOPTED:
             step = DELETE_DISKS if delete_disks else KEEP_DISKS

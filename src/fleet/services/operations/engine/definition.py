@@ -101,6 +101,7 @@ def definition_of(
         request=record.request,
         revision=record.revision,
         protected=record.protected,
+        protected_by=record.protected_by,
         user_data_sha256=record.user_data_sha256,
         disk_ids=record.disk_ids,
         boot=boot,
@@ -161,6 +162,7 @@ def record_of(instance: InstanceView) -> DomainRecord:
         request=without_fields(instance.request, NOT_KEPT_IN_DOMAIN),
         revision=instance.revision,
         protected=instance.protected,
+        protected_by=instance.protected_by,
         user_data_sha256=instance.user_data_sha256 or "",
         disk_ids=instance.disk_ids,
     )

@@ -122,6 +122,7 @@ def queue_snapshot(
         instance = situation.instance
         queue = situation.queue
         snapshot = _new_snapshot(ctx, instance, settled_sizes(instance, queue).current, name, tag, scheduled=scheduled)
+        snapshot = snapshot_policy.with_requirement(ctx.database, snapshot)
         if store is None:
             limits.require_maximum(ctx, snapshot)
         else:

@@ -9,15 +9,18 @@
 """
 
 from collections.abc import Collection
+from dataclasses import replace
 from typing import Final
 
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.db.database import Database
-from fleet.ledger.records.snapshots import policy_schedules, snapshot_policies
+from fleet.ledger.records.snapshots import policy_schedules, required_snapshots, snapshot_policies, snapshot_schedules
 from fleet.ledger.records.snapshots.policy_schedules import Change, Guest, PolicySchedule
 from fleet.model.lifecycle import OperationState
 from fleet.model.operations.operation import Interruption
 from fleet.model.snapshots.disk_snapshot import DiskSnapshot
+from fleet.model.snapshots.snapshot_policy import CLUSTER
+from fleet.names import SYSTEM
 
 POLL_SECONDS: Final = 5.0
 PAGE_INSTANCES: Final = 500
@@ -37,7 +40,9 @@ class PolicySweep:
             return
         page = policy_schedules.page(self._db, self._position, self._page_instances)
         self._position = page[-1] if len(page) == self._page_instances else None
-        follow(self._db, [uuid for _, uuid in page])
+        uuids = [uuid for _, uuid in page]
+        follow(self._db, uuids)
+        policy_schedules.catch_up(self._db, uuids)
 
 
 def follow(db: Database, uuids: Collection[str]) -> set[str]:
@@ -50,6 +55,22 @@ def follow(db: Database, uuids: Collection[str]) -> set[str]:
     if changes:
         policy_schedules.write(db, changes)
     return {change.guest.uuid for change in changes}
+
+
+def with_requirement(db: Database, new: DiskSnapshot) -> DiskSnapshot:
+    """The cluster requires a guest's first scheduled snapshot in each period of its policy, whoever has planned it."""
+    cluster = snapshot_policies.get(db, CLUSTER) if new.scheduled else None
+    if cluster is None:
+        return new
+    applying = snapshot_policies.of_instance(db, new.instance_uuid)
+    is_of_cluster = applying is not None and applying.scope == CLUSTER
+    if new.namespace == SYSTEM:  # the admin's own schedules replace the policy
+        return replace(new, required=is_of_cluster, may_expire=is_of_cluster)
+    last_at_us = required_snapshots.last_requested_at_us(db, new.instance_uuid)
+    offset_us = snapshot_schedules.offset_us(new.instance_uuid, cluster.every_seconds * 1_000_000)
+    if last_at_us is not None and last_at_us <= now_us(db) < cluster.next_period_at_us(last_at_us, offset_us):
+        return new
+    return replace(new, required=True, may_expire=is_of_cluster)
 
 
 def closed_window(db: Database, queued: DiskSnapshot) -> Interruption | None:

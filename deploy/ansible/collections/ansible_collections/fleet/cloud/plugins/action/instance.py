@@ -18,6 +18,7 @@ from ansible_collections.fleet.cloud.plugins.plugin_utils.instance_checks import
     after_delete,
     settled,
     try_create,
+    try_delete,
     try_resize,
 )
 from ansible_collections.fleet.cloud.plugins.plugin_utils.module_run import CannotApply, ModuleRun, merge_patch
@@ -86,7 +87,9 @@ def _delete(run: ModuleRun, instance: Instance) -> None:
     if instance.protected:
         raise CannotApply(f"instance {instance.name} is protected", "a task with `protected: false` allows the delete")
     deleting = None
-    if not run.is_check:
+    if run.is_check:
+        try_delete(run, instance)
+    else:
         with suppress(NotFound):  # another playbook was faster
             deleting = run.client.instances.delete(instance)  # this joins a delete that has begun
             run.warn(*deleting.warnings)

@@ -109,7 +109,9 @@ options:
     description: Free text, at most 8192 characters. An empty string removes the notes.
     type: str
   protected:
-    description: A protected instance cannot be deleted or replaced.
+    description:
+      - A protected instance cannot be deleted or replaced.
+      - Only the admin lifts a protection that the admin has set. The result has its holder in C(protected_by).
     type: bool
   restart:
     description:

@@ -1,6 +1,7 @@
 """The waits and the dry runs that changing and replacing an instance share."""
 
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 from ansible_collections.fleet.cloud.plugins.plugin_utils.instance_virtual_hardware import require_cdroms
@@ -82,3 +83,9 @@ def try_create(run: ModuleRun, request: Mapping[str, Any], *hints: str) -> None:
         if not (may_come or may_wait):
             raise
         run.warn(f"instance {request['name']} could not be created now: {refusal.message}")
+
+
+def try_delete(run: ModuleRun, instance: Instance) -> None:
+    """Warn as the delete would, such as of snapshots that will expire."""
+    with suppress(ApiError):  # the key may only read, or the real run lifts a protection first
+        run.warn(*run.client.instances.preview_delete(instance))

@@ -15,7 +15,7 @@ import hashlib
 from typing import Final
 
 from ansible_collections.fleet.cloud.plugins.plugin_utils import instance_disks, instance_options
-from ansible_collections.fleet.cloud.plugins.plugin_utils.instance_checks import settled, try_create
+from ansible_collections.fleet.cloud.plugins.plugin_utils.instance_checks import settled, try_create, try_delete
 from ansible_collections.fleet.cloud.plugins.plugin_utils.module_run import CannotApply, ModuleRun
 
 from fleet.client import ApiError, Instance, NameTaken, WaitFailed, goals
@@ -38,6 +38,9 @@ def replace(run: ModuleRun, old: Instance) -> Instance:
     for disk in old.data_disks:
         run.warn(f"the replacement of instance {old.name} destroys all data on disk {disk.name} ({disk.size_gb} GiB)")
     if run.is_check:
+        if old.protected:  # it may be the admin's protection
+            instances.update(old, protected=False, dry_run=True)
+        try_delete(run, old)
         return old
 
     instances.update(old, name=_retired_name(old.name, old.uuid), protected=False)
@@ -84,7 +87,9 @@ def finish(run: ModuleRun, old: Instance, successor: Instance | None) -> Instanc
     except WaitFailed as missed:
         message = f"the replacement did not succeed, so the old instance ({old.uuid}) is kept: {missed.message}"
         raise CannotApply(message, *missed.hints, _way_on(successor)) from None
-    instances.delete(old).wait(seconds)
+    deleting = instances.delete(old)
+    run.warn(*deleting.warnings)
+    deleting.wait(seconds)
     return successor
 
 
