@@ -122,6 +122,7 @@ def _serve_workers(settings: Settings, daemon: DaemonContext, secret: str) -> in
     from fleet.api.server import ApiServer, listen
     from fleet.services.access.authentication import Authenticator, DatabaseClock
     from fleet.services.access.revocation_keeper import RevocationKeeper
+    from fleet.services.access.session_checker import SessionChecker
 
     gc.freeze()  # full collections need not scan the modules and routes again
     gc.enable()
@@ -163,10 +164,13 @@ def _serve_workers(settings: Settings, daemon: DaemonContext, secret: str) -> in
         app = create_app(context, authenticator, node_db, daemon.prepared)
         context.views.start()
         threading.Thread(target=keeper.run, name="revocation-keeper", daemon=True).start()
+        checker = SessionChecker(db, secret)
+        threading.Thread(target=checker.run, name="session-checker", daemon=True).start()
         try:
             # `stop` holds a SIGTERM that arrived before uvicorn installed its handlers.
             ApiServer(app, lambda: heartbeat() and not daemon.stop.is_set(), daemon.prepared).run([listener])
         finally:
+            checker.stop.set()
             keeper.stop.set()
             context.views.stop()
             context.flush_wake_ups(FLUSH_SECONDS)

@@ -19,6 +19,7 @@ import pytest
 from _pytest._io.terminalwriter import should_do_markup
 
 FIXED = {"TERM": "xterm", "LANG": "C.UTF-8", "TZ": "UTC"}
+NO_LOGIN = {"XDG_STATE_HOME": os.devnull}  # the user's `fleet login` would lead commands to a real cluster
 PROXY = re.compile(r"(?i)(https?|wss?|ftp|grpc|all|no|no_grpc)_proxy")
 REMOVED = (
     # The terminal, and what makes rich or typer assume one.
@@ -57,7 +58,7 @@ def _replace_environment() -> None:
     for name in list(os.environ):
         if name in proxies or any(re.fullmatch(pattern, name) for pattern in REMOVED):
             del os.environ[name]
-    os.environ.update(FIXED)
+    os.environ.update(FIXED | NO_LOGIN)
     # This process has read both already.
     time.tzset()
     locale.setlocale(locale.LC_CTYPE, "")

@@ -31,7 +31,7 @@ function providerWithNewKey() {
     jwks: { keys: [{ ...privateKey.export({ format: "jwk" }), kid: randomUUID() }] },
     cookies: { keys: ["only for tests"] },
     claims: { email: ["email", "email_verified"], groups: ["groups"] },
-    features: { devInteractions: { enabled: false }, revocation: { enabled: true } },
+    features: { devInteractions: { enabled: false } },
     pkce: { required: () => true },
     rotateRefreshToken: true,
     ttl: { AccessToken: HOUR, Grant: HOUR, IdToken: HOUR, Interaction: HOUR, RefreshToken: HOUR, Session: HOUR },

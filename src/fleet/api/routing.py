@@ -34,6 +34,11 @@ NESTING_MAX: Final = 16
 """MariaDB refuses JSON that is nested more than 32 levels deep, and stored records add a few levels."""
 UNKNOWN_PARAMETERS_MAX: Final = 20
 
+_LOGINS: Final = ("/auth", "/sf/auth", "/auth/logout", "/auth/session", "/auth/session/token", "/auth/sign-in/begin")
+_BYTES_MAX_BY_PATH: Final = {
+    **dict.fromkeys(_LOGINS, LOGIN_BYTES_MAX),
+    "/auth/sign-in/finish": 2 * LOGIN_BYTES_MAX,  # some providers have long codes
+}
 _UNSTORABLE: Final = re.compile(r"[\0\ud800-\udfff]")
 _large_bodies: Final = CapacityLimiter(1)
 
@@ -98,7 +103,7 @@ class BareRoute(StrictRoute):
 
 class StrictRequest(Request):
     async def stream(self) -> AsyncGenerator[bytes, None]:
-        limit = LOGIN_BYTES_MAX if self.scope["path"] in {"/auth", "/sf/auth"} else BODY_BYTES_MAX
+        limit = _BYTES_MAX_BY_PATH.get(self.scope["path"], BODY_BYTES_MAX)
         declared = self.headers.get("content-length", "0")
         if declared.isdecimal() and int(declared[:20]) > limit:
             raise BodyProblem(f"is larger than {limit} bytes", code="body_too_large")

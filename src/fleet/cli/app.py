@@ -17,14 +17,15 @@ from typer.models import CommandInfo
 import fleet
 from fleet.cli.outcome import DONE, INTERRUPTED, REFUSED, UNREACHABLE, USAGE, CliRefusal, Misused, Unexpected
 from fleet.cli.parsing.flags import CommandGroup, Commands, NoArgsIsHelpError, UsageError, describe_usage_error
-from fleet.cli.parsing.global_options import GLOBAL_FLAGS, GLOBAL_OPTIONS
+from fleet.cli.parsing.global_options import GLOBAL_FLAGS, GLOBAL_OPTIONS, is_given
 from fleet.cli.printing.encodings import make_lenient
 from fleet.cli.printing.output import ERROR_PREFIX, Output, OutputFormat, console, print_error, terminal_width
 from fleet.cli.printing.refusal_text import REFUSALS, remedy_lines, reworded
 from fleet.cli.session import CliContext
 from fleet.client import ApiTooOld, InvalidArgument, MissingKey, Unreachable, UntrustedCertificate
-from fleet.client.credentials import URL_DEFAULT
+from fleet.client.credentials import URL_DEFAULT, names_key
 from fleet.client.errors import reason
+from fleet.client.stored_login import LoginFile
 from fleet.model.errors import DatabaseUnavailable, FleetError, InvalidRequest
 from fleet.model.spelling import did_you_mean
 from fleet.names import SYSTEM
@@ -49,6 +50,8 @@ COMMANDS: Final = {
     "decision": ("cli.commands.decision:app", "Inspect stored placement decisions."),
     "explain": ("cli.commands.placement:explain", "Show where an instance would be placed, and why."),
     "status": ("cli.commands.status:status", "Show troubles, and whether the fleet could lose a host (admin only)."),
+    "login": ("cli.commands.login:login", "Sign in through the identity provider."),
+    "logout": ("cli.commands.login:logout", "End the login, or the token of the key."),
     "audit": ("cli.commands.audit:audit", "List who has changed what (admin only)."),
     "notify": ("cli.commands.notify:app", "Test the notifications, and mute a condition (admin only)."),
     "capacity": ("cli.commands.placement:capacity", "Show how many more instances fit, or check the loss of a node."),
@@ -185,7 +188,22 @@ def global_options(
         if as_csv
         else OutputFormat.HUMAN
     )
-    ctx.obj = CliContext(Output(form, verbose=verbose), url.rstrip("/"), namespace, key_file, os.environ, ca_file)
+    is_url_given = is_given(ctx, "url")
+    is_namespace_given = is_given(ctx, "namespace")
+    login = None if names_key(key_file, os.environ) else LoginFile(os.environ).find(url if is_url_given else None)
+    if login is not None:
+        url = url if is_url_given else login.url
+        namespace = namespace if is_namespace_given else login.namespace
+    ctx.obj = CliContext(
+        output=Output(form, verbose=verbose),
+        url=url.rstrip("/"),
+        namespace=namespace,
+        key_file=key_file,
+        environ=os.environ,
+        ca_file=ca_file,
+        is_url_given=is_url_given,
+        is_namespace_given=is_namespace_given,
+    )
     ctx.call_on_close(ctx.obj.close)
 
 
@@ -286,7 +304,7 @@ def _refusal_text(refusal: CliRefusal, brief_width: int | None) -> tuple[str, st
     if brief_width and is_refused_placement(document):
         return "\n".join(brief_lines(document, message, brief_width - len(ERROR_PREFIX), hints=refusal.hints)), ""
     footer = document.get("code") or ""
-    if footer == "unauthenticated":
+    if footer == "unauthenticated" and "ended_by" not in document:  # which only a person's session has
         footer += "; check --as (FLEET_NAMESPACE) and the key"
     if document.get("decision_id"):
         footer += f"; fleet decision show {document['decision_id']}"
@@ -298,9 +316,8 @@ def _in_terms_of_the_command(error: Exception) -> Exception:
     if isinstance(error, UnicodeEncodeError):  # Arguments that are not UTF-8 contain lone surrogates.
         return Misused(f"{ascii(error.object)[:80]} is not text in UTF-8")
     if isinstance(error, MissingKey):
-        return Misused(
-            error.message, f"give one with --key-file FILE, FLEET_KEY=… or FLEET_KEY_FILE=FILE; {error.hints[-1]}"
-        )
+        ways = "run `fleet login`, or give one with --key-file FILE, FLEET_KEY=… or FLEET_KEY_FILE=FILE"
+        return Misused(error.message, f"{ways}; {error.hints[-1]}")
     if isinstance(error, ApiTooOld):
         return CliRefusal({"code": "api_too_old", "detail": error.message}, hints=error.hints)
     if isinstance(error, InvalidArgument):

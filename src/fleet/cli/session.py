@@ -25,6 +25,8 @@ class CliContext:
     key_file: Path | None
     environ: Mapping[str, str]
     ca_file: str | None = None
+    is_url_given: bool = True
+    is_namespace_given: bool = True
     _api: "Client | None" = None
     _silent_seconds: float = 0.0
 

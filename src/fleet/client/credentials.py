@@ -19,6 +19,11 @@ INSTALLED_KEY: Final = Path("/var/lib/sf/admin.key")
 TOKEN_SYNTAX: Final = re.compile(r"[!-~]+")  # http.client would quote anything else in its error
 
 
+def names_key(key_file: object, environ: Mapping[str, str]) -> bool:
+    """Whether the user has given a key, which wins over a login. The admin's key file of this machine does not."""
+    return bool(key_file or environ.get("FLEET_KEY") or environ.get("FLEET_KEY_FILE"))
+
+
 def find_key(namespace: str, key_file: Path | None, environ: Mapping[str, str]) -> tuple[str, str]:
     """Return the key, and the variable or the file that holds it."""
     if key_file is None and environ.get("FLEET_KEY"):
@@ -44,7 +49,9 @@ def missing_key(namespace: str) -> MissingKey:
     else:
         source = f"the admin can create one: fleet key create {namespace} NAME"
     return MissingKey(
-        f"no key for the namespace {namespace}", "give one with FLEET_KEY=… or FLEET_KEY_FILE=FILE", source
+        f"no key for the namespace {namespace}",
+        "give one with FLEET_KEY=… or FLEET_KEY_FILE=FILE, or run `fleet login`",
+        source,
     )
 
 
@@ -72,3 +79,7 @@ class TokenFile:
             with tempfile.NamedTemporaryFile("w", dir=self._path.parent, delete=False) as file:  # for its owner only
                 file.write(token)
             Path(file.name).replace(self._path)
+
+    def remove(self) -> None:
+        with suppress(OSError):
+            self._path.unlink()

@@ -8,6 +8,7 @@ from typing import Any, Final, Self
 
 # The secret of a key is 256 bits in base64url. The capital letter tells it from most names of that length.
 SECRET: Final = re.compile(r"(?<![\w-])(?=[\w-]*[A-Z])[\w-]{43}(?![\w-])", re.ASCII)
+SESSION_TOKEN_PATH: Final = "/auth/session/token"  # noqa: S105 - no secret
 NO_SERVICE_HINT: Final = "is the service running, and is its URL (FLEET_URL) right?"
 
 
@@ -143,10 +144,12 @@ class InvalidRequest(ApiError):
 
 
 class Unauthenticated(ApiError):
-    """The key is wrong, has expired or was deleted."""
+    """The key is wrong, has expired or was deleted, or the person's login has ended."""
 
     @property
     def hints(self) -> Sequence[str]:
+        if self.path == SESSION_TOKEN_PATH:
+            return super().hints
         return [*super().hints, "check the namespace (FLEET_NAMESPACE) and the key, which may have expired"]
 
 

@@ -25,7 +25,8 @@ KEYED: Final = re.compile(
     r"|/auth/namespaces(/[^/]+/(claims|keys|keys/[^/]+/rotate))?"
 )
 HARMLESS: Final = re.compile(
-    r"/auth|/placements/explain|/admin/ledger/verify|/nodes/[^/]+/(cordon|uncordon|undrain)|/instances/[^/]+/(start|stop)"
+    r"/auth(/logout|/session|/session/token)?"
+    r"|/placements/explain|/admin/ledger/verify|/nodes/[^/]+/(cordon|uncordon|undrain)|/instances/[^/]+/(start|stop)"
     r"|/snapshot-imports(/check|/[^/]+/complete)?"
 )
 DISK: Final = re.compile(r"/instances/[^/]+/disks/[^/]+")

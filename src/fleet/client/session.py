@@ -27,6 +27,7 @@ from typing import Any, Final, Self
 from fleet.client import credentials, routes
 from fleet.client.credentials import TOKEN_SYNTAX, URL_DEFAULT, TokenFile
 from fleet.client.errors import (
+    SESSION_TOKEN_PATH,
     ApiError,
     ApiTooOld,
     ClientError,
@@ -38,6 +39,7 @@ from fleet.client.errors import (
 )
 from fleet.client.file_body import FileBody
 from fleet.client.response import Response, decoded
+from fleet.client.stored_login import Login, LoginFile
 from fleet.client.transport import Host, NoAnswer, chunks
 from fleet.names import SYSTEM
 from fleet.release import RELEASE, is_older
@@ -77,6 +79,7 @@ class Session:
         key: str = "",
         ca_file: StrPath | None = None,
         *,
+        login: Login | None = None,
         timeout: float | None = None,
         retries: bool = True,
         token_folder: Path | None = None,
@@ -86,9 +89,9 @@ class Session:
 
         `timeout` is how many seconds a host may stay silent; the default is 30. Without `retries`, each host gets one
         try. `token_folder` keeps the token for later processes. `sleep` makes the pause before a retry, and may raise
-        to give up.
+        to give up. `login` is a person's, in place of a key.
         """
-        if not key.strip():
+        if login is None and not key.strip():
             raise credentials.missing_key(namespace)
         self.namespace = namespace
         self.ca_file = os.fspath(ca_file) if ca_file else None
@@ -98,12 +101,14 @@ class Session:
         self._hosts = _hosts(url, self.ca_file)
         self._current = self._hosts[0]
         self._key = key.strip()
+        self._login = None if self._key else login
         self._key_source: str | None = None
         self._retries = retries
         self.sleep = sleep
         self._token: str | None = None
         # An older client accepts tokens that this one must not use, so each release has its own file.
-        self._token_file = token_folder and TokenFile(token_folder, RELEASE, ",".join(self.urls), namespace, self._key)
+        identity = (RELEASE, ",".join(self.urls), namespace, self._login.secret if self._login else self._key)
+        self._token_file = token_folder and TokenFile(token_folder, *identity)
         self._login_lock = threading.Lock()
 
     @classmethod
@@ -121,20 +126,30 @@ class Session:
     ) -> Self:
         """Take what is not given from where `fleet` takes it, and pass `options` to the constructor.
 
-        That is FLEET_URL, FLEET_NAMESPACE, FLEET_CA_FILE, and FLEET_KEY or else FLEET_KEY_FILE or else the admin's key
-        file of this machine. `cache_token` shares the tokens of the command line.
+        That is FLEET_URL, FLEET_NAMESPACE, FLEET_CA_FILE, and FLEET_KEY or else FLEET_KEY_FILE. Without a key, it is
+        the login of `fleet login`, with its URL, namespace and CA, or else the admin's key file of this machine.
+        `cache_token` shares the tokens of the command line.
         """
-        namespace = namespace or environ.get("FLEET_NAMESPACE") or SYSTEM
+        url = url or environ.get("FLEET_URL")
+        namespace = namespace or environ.get("FLEET_NAMESPACE")
+        ca_file = ca_file or environ.get("FLEET_CA_FILE")
+        login = None if key or credentials.names_key(key_file, environ) else LoginFile(environ).find(url)
+        if login is not None:
+            url = url or login.url
+            namespace = namespace or login.namespace
+            ca_file = ca_file or login.ca_file
+            options["login"] = login
+        namespace = namespace or SYSTEM
         key_source = None
-        if not key:
+        if not key and login is None:
             key, key_source = credentials.find_key(namespace, Path(key_file) if key_file else None, environ)
         if cache_token:
             options["token_folder"] = credentials.token_folder(environ)
-        url = url or environ.get("FLEET_URL") or URL_DEFAULT
+        url = url or URL_DEFAULT
         failover_urls = environ.get("FLEET_FAILOVER_URLS", "")
         if url == failover_urls.partition(",")[0]:  # any other URL may be that of another cluster
             url = failover_urls
-        session = cls(url, namespace, key, ca_file or environ.get("FLEET_CA_FILE"), **options)
+        session = cls(url, namespace, key or "", ca_file, **options)
         session._key_source = key_source
         return session
 
@@ -263,6 +278,42 @@ class Session:
                     self._token_file.write(self._token)
             return self._token
 
+    def log_out(self) -> bool:
+        """End the person's login, or the key's token, with its consoles. Return False if there was none to end."""
+        with self._login_lock:
+            token = self._token or (self._token_file.read() if self._token_file else None)
+            if self._login is not None:
+                request = self._public_request("POST", "/auth/logout", {"secret": self._login.secret})
+            elif token is not None:
+                bearer = {"Authorization": f"Bearer {token}"}
+                request = replace(self._public_request("POST", "/auth/logout"), headers=bearer)
+            else:
+                return False
+            response = self._patiently(request, self._to_any_host)
+            if not (response.ok or response.code == "unauthenticated"):
+                raise response.error(request.path)
+            self._token = None
+            if self._token_file:
+                self._token_file.remove()
+            return response.ok
+
+    def request_without_token(self, method: str, path: str, body: Any = None) -> Any:
+        """Like `request`, for a route that needs no login and is safe to repeat."""
+        response = self._patiently(self._public_request(method, path, body), self._to_any_host)
+        if not response.ok:
+            raise response.error(path)
+        return response.body
+
+    def _public_request(self, method: str, path: str, body: Any = None) -> _Request:
+        return _Request(
+            method=method,
+            path=path,
+            body=None if body is None else json.dumps(body).encode(),
+            headers={"Content-Type": "application/json"},
+            repeatable=True,
+            timeout=self.timeout,
+        )
+
     def _log_in(self) -> str:
         for _ in self._hosts:
             token, release = self._ask_for_token()
@@ -274,22 +325,25 @@ class Session:
 
     def _ask_for_token(self) -> tuple[str, str | None]:
         """Return a token, and the release that the API names with it."""
-        request = _Request(
-            method="POST",
-            path="/auth",
-            body=json.dumps({"namespace": self.namespace, "key": self._key}).encode(),
-            headers={"Content-Type": "application/json"},
-            repeatable=True,
-            timeout=self.timeout,
-        )
+        login = self._login
+        if login is None:
+            request = self._public_request("POST", "/auth", {"namespace": self.namespace, "key": self._key})
+        else:
+            grant = login.grant if self.namespace == login.namespace else None
+            body = {"secret": login.secret, "namespace": self.namespace, "grant": grant}
+            request = self._public_request("POST", SESSION_TOKEN_PATH, body)
         response = self._patiently(request, self._to_any_host)
+        if response.code and login is not None:
+            advice = f"the login of {login.person} at {self.url} does not work"
+            raise response.error(request.path, f"{advice}; run `fleet login`" if response.status < 429 else advice)
         if response.code:
             source = f" with the key from {self._key_source}" if self._key_source else ""
             raise response.error("/auth", f"login failed at {self.url} for the namespace {self.namespace}{source}")
         token = response.body.get("token") if isinstance(response.body, Mapping) else None
         if not (isinstance(token, str) and TOKEN_SYNTAX.fullmatch(token)):
             # The body may echo the key, so it is not shown.
-            message = f"no token from {self.url}/auth: it answered {response.status}, and does not answer as fleet does"
+            message = f"no token from {self.url}{request.path}: it answered {response.status}"
+            message += ", and does not answer as fleet does"
             raise UnexpectedResponse(message, status=response.status)
         release = response.body.get("release")
         return token, release if isinstance(release, str) else None
@@ -447,6 +501,6 @@ def _unreachable(request: _Request, failures: Mapping[str, NoAnswer], *, was_sen
         return UntrustedCertificate(message, "name the file of its CA in FLEET_CA_FILE")
     if any(getattr(failure.cause, "reason", None) in NOT_TLS_REASONS for failure in failures.values()):
         return Unreachable(message, "that port does not speak TLS; try http:// in place of https://", was_sent=was_sent)
-    if was_sent and request.method != "GET" and request.path != "/auth":
+    if was_sent and request.method != "GET" and request.path not in {"/auth", SESSION_TOKEN_PATH}:
         return Unreachable(message, "the request was sent, and may have taken effect", was_sent=True)
     return Unreachable(message, was_sent=was_sent)

@@ -196,6 +196,10 @@ class ProviderUnavailable(FleetError):
     code = "provider_unavailable"  # the identity provider cannot be reached or used; keys still work
 
 
+class ProviderRefusesClient(ProviderUnavailable):
+    """fleet's own id or secret is wrong, whoever signs in."""
+
+
 class WorkerUnavailable(FleetError):
     code = "worker_unavailable"  # accepted work continues when the worker is back
 

@@ -77,6 +77,17 @@ SENTENCES: Final[Mapping[str, Sentence]] = {
     ),
     "grant deleted": f"The role {{role|of a grant}}{_TAG} was taken away[ from {{person}}][ from the group {{group}}]",
     "grant bound": f"The grant{_HOLDER} now belongs to the person who signed in[, with the subject {{subject}}]",
+    "sign-in refused": "The sign-in[ of {person}] was refused[: {reason}]",
+    "signed out": either("key", "A token of the key {key} was signed out", "{person|A person} signed out"),
+    "session ended": with_phrase(
+        "The session[ of {person}] ended[, because {phrase}]",
+        "cause",
+        {
+            "refused": "the identity provider no longer accepts it",
+            "no_grant": "none of its grants applies any more",
+            "unreadable": "AUTH_SECRET was replaced",
+        },
+    ),
     # Claims
     "create namespace claim request from REST API": "A claim[ for {*:limits}] was requested",
     "delete namespace claim request from REST API": "The deletion of a claim was requested",

@@ -6,7 +6,7 @@ import { sentence } from "./lib/format.js";
 import { outage, refresh } from "./lib/live.js";
 import { href, route } from "./lib/route.js";
 import { closeDialogs, resumeDialogs, suspendDialogs } from "./ui/dialog.js";
-import { empty, pageHeader } from "./ui/widgets.js";
+import { button, empty, pageHeader } from "./ui/widgets.js";
 import { auditView } from "./views/audit.js";
 import { backtestView, backtestsView } from "./views/backtests.js";
 import { claimsView } from "./views/claims.js";
@@ -81,7 +81,7 @@ const at = (id) => document.getElementById(id);
 const main = document.querySelector("main");
 const notFound = () => [pageHeader("Not found"), empty("This page does not exist, or you may not see it.")];
 // Two keys of one namespace can have different rights, and so different views.
-const identity = () => session && [session.namespace, session.tag, ...session.routes].join();
+const identity = () => session && [session.namespace, session.person, session.tag, ...session.routes].join();
 let viewOwner = null;
 
 function navigation(currentPath) {
@@ -131,6 +131,14 @@ async function showVersion() {
   patch(at("version"), version);
 }
 
+/** The provider knows one address of fleet, so a page of any other host goes there first. */
+async function offerProvider() {
+  const { page, provider } = await get("/auth/sign-in").catch(() => ({})); // A key needs no answer.
+  const begin = () => location.assign(`${page}#${new URLSearchParams({ view: location.hash.slice(1) })}`);
+  at("provider").hidden = !page;
+  patch(at("provider"), page && [button(`Sign in with ${provider}`, begin, "primary"), el("small", "or with a key:")]);
+}
+
 /** An expired session only hides its view and dialogs, so that the same user finds a half-filled form again. */
 function showSession(reason) {
   suspendDialogs();
@@ -138,7 +146,12 @@ function showSession(reason) {
   at("login").hidden = Boolean(session);
   at("key").value = "";
   patch(at("login-problem"), reason);
-  if (!session) return at("key").focus();
+  if (!session) {
+    offerProvider();
+    return at("key").focus();
+  }
+  at("person").textContent = session.person ?? "";
+  at("switch").hidden = !session.hasChoice;
   at("user").textContent = at("namespace").value = session.namespace;
   showRights(session);
   showVersion();

@@ -38,6 +38,7 @@ class MockProvider:
         self.accounts: dict[str, Claims] = {}
         self.user_info: Claims = {}
         self.gives_refresh_tokens = True
+        self.token_error: str | None = None
         self.status_of: dict[str, int] = {}  # by path, for a failure
         self.answering = threading.Event()
         self.answering.set()
@@ -49,7 +50,6 @@ class MockProvider:
             "authorization_endpoint": f"{self.issuer}/authorize",
             "token_endpoint": f"{self.issuer}/token",
             "userinfo_endpoint": f"{self.issuer}/userinfo",
-            "revocation_endpoint": f"{self.issuer}/revoke",
             "jwks_uri": f"{self.issuer}/keys",
             "id_token_signing_alg_values_supported": ["RS256", "HS256", "none"],
             "scopes_supported": ["openid", "email", "offline_access", "phone"],
@@ -84,14 +84,11 @@ class MockProvider:
         if path in self.status_of:
             return self.status_of[path], "failure"
         if path == "/token":
-            return self._tokens(form)
-        if path == "/revoke":
-            self.refresh_tokens.pop(form["token"], None)
+            return (400, {"error": self.token_error}) if self.token_error else self._tokens(form)
         answers = {
             "/.well-known/openid-configuration": self.metadata,
             "/keys": {"keys": [self.key.as_dict(private=False)]},
             "/userinfo": {"sub": bearer, **self.user_info},
-            "/revoke": {},
         }
         return (200, answers[path]) if path in answers else (404, {})
 

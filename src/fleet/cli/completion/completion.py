@@ -6,6 +6,7 @@ from typing import Any
 import typer
 
 from fleet.cli.completion import candidates
+from fleet.cli.parsing.global_options import is_given
 
 
 def nodes(ctx: typer.Context, incomplete: str) -> list[str]:
@@ -41,12 +42,13 @@ def instance_option(description: str) -> Any:
 
 
 def _names(ctx: typer.Context, path: str, incomplete: str) -> list[str]:
-    options = ctx.find_root().params
+    root = ctx.find_root()
+    options = root.params
     return candidates.names(
         path,
         incomplete,
-        url=options["url"],
-        namespace=options["namespace"],
+        url=options["url"] if is_given(root, "url") else None,
+        namespace=options["namespace"] if is_given(root, "namespace") else None,
         key_file=Path(options["key_file"]).expanduser() if options["key_file"] else None,
         ca_file=options["ca_file"],
     )

@@ -8,6 +8,7 @@ from urllib.parse import parse_qs, unquote
 from fleet.cli.outcome import CliRefusal
 from fleet.cli.printing.field_names import API_NAMES
 from fleet.client import ApiError, Remedy, UnexpectedResponse, WaitError, WaitTimeout
+from fleet.client.errors import SESSION_TOKEN_PATH
 from fleet.model.base.timestamps import format_duration
 from fleet.model.spelling import did_you_mean
 
@@ -69,7 +70,7 @@ def reworded(error: ApiError | UnexpectedResponse | WaitError) -> CliRefusal:
         return CliRefusal({"code": code, "detail": error.message}, hints=error.hints)
     if isinstance(error, UnexpectedResponse):
         return CliRefusal({"code": "unexpected", "status": error.status, "detail": error.message}, hints=error.hints)
-    if error.path == "/auth":
+    if error.path in {"/auth", SESSION_TOKEN_PATH}:
         return CliRefusal(error.problem, hints=error.hints[:1])  # where it failed; the footer has the remedy
     return describe_refusal(error.problem, error.path, error.body)
 

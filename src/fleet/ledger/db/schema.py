@@ -332,6 +332,24 @@ table(
 )
 
 table(
+    "sessions",  # `records/access/sessions.py`
+    column("id", String(64), primary_key=True),
+    column("provider_id", Uuid),
+    column("client", String(16)),
+    column("secret_digest", String(64), null=True, index=True),
+    column("person", JSON, null=True),  # NULL until the sign-in has succeeded
+    column("grant_ids", JSON, null=True),
+    column("first_claims", JSON, null=True),
+    column("refresh_token", Text, null=True),  # sealed with AUTH_SECRET
+    column("created_at", Moment),
+    column("expires_at", Moment, index=True),
+    column("confirmed_at", Moment),  # when the provider last vouched for the person
+    column("check_at", Moment, null=True, index=True),  # when to ask it again; during a check, the end of the lease
+    column("ended_by", String(16), null=True),
+    since=51,
+)
+
+table(
     "revocations",  # `records/access/revocations.py`
     column("kind", String(32), primary_key=True),
     column("subject", String(255), primary_key=True),

@@ -14,6 +14,7 @@ RECONCILER: Final = Actor("reconciler")  # removes what has expired
 TIMER: Final = Actor("timer")  # starts a rebalance or a relief
 MAINTENANCE: Final = Actor("maintenance")  # tells a tenant why its guest was stopped
 PROVIDER: Final = Actor("provider")  # registers the nodes that were ordered
+SIGN_IN: Final = Actor("sign-in")  # ends a session for which the identity provider no longer vouches
 UPGRADE: Final = Actor("upgrade")
 UNKNOWN: Final = Actor("")  # of a row from before authors were stored, and of a preview
 

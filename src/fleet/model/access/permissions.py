@@ -73,7 +73,7 @@ _ADMINS: Final = (Role.VIEWER, Role.OWNER)  # an operator stays within its names
 
 OF_ROUTES: Final[Mapping[Permission, Holders]] = {
     Permission.PUBLIC: Holders(
-        "log in, check the API's health, or load the web console", _ALL, with_tag=True, node=True
+        "log in or out, check the API's health, or load the web console", _ALL, with_tag=True, node=True
     ),
     Permission.READ_BASICS: Holders(
         "read images, pools, snapshot policies or its own permissions", _ALL, with_tag=True

@@ -81,6 +81,7 @@ class ConditionKind(StrEnum):
     OFFSITE_DAMAGED = "offsite_damaged"
     REVOCATION_FAILED = "revocation_failed"
     KEYS_SUSPENDED = "keys_suspended"
+    IDENTITY_PROVIDER_FAILING = "identity_provider_failing"
     CREDENTIAL_EXPIRING = "credential_expiring"
     FENCE_DEVICE_FAILING = "fence_device_failing"
     SECURITY_UPDATES = "security_updates"
@@ -280,6 +281,9 @@ TRAITS: Final[dict[ConditionKind, Traits]] = {
     ConditionKind.REVOCATION_FAILED: Traits("node", "A hypervisor has failed to revoke a removed host's certificates."),
     ConditionKind.KEYS_SUSPENDED: Traits(
         "cluster", "A restore of the database has suspended users' keys, and the admin has not confirmed them."
+    ),
+    ConditionKind.IDENTITY_PROVIDER_FAILING: Traits(
+        "cluster", "The identity provider cannot be reached, refuses fleet's client, or sends unusable answers."
     ),
     ConditionKind.CREDENTIAL_EXPIRING: Traits(
         "host",

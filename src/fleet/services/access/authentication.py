@@ -1,4 +1,4 @@
-"""Exchanges keys for tokens, and verifies tokens.
+"""Exchanges keys and the secrets of sessions for tokens, verifies tokens, and ends them.
 
 A key is `<name>.<secret>`, so a login verifies exactly one hash; an unknown name verifies a dummy hash instead. The key
 in `ADMIN_KEY_FILE` is a bare secret, and so is one that its owner chose, which a login finds by its hash.
@@ -12,6 +12,7 @@ waits `REVOCATION_SECONDS` before it responds, so no process accepts the key aft
 """
 
 import hashlib
+import json
 import secrets
 import time
 from collections.abc import Callable, Mapping
@@ -21,21 +22,27 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import jwt
 from argon2 import PasswordHasher
 from argon2.exceptions import InvalidHashError, VerificationError
+from sqlalchemy import Connection
 
 from fleet.ledger.capacity import cluster
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_tokens
-from fleet.ledger.records.access import namespace_keys, namespaces
+from fleet.ledger.records import events
+from fleet.ledger.records.access import ended_tokens, namespace_keys, namespaces
+from fleet.ledger.records.access import sessions as stored_sessions
 from fleet.ledger.records.access.namespace_keys import Credential
 from fleet.ledger.records.access.namespaces import NamespaceView
 from fleet.ledger.records.access.secrets import shared
 from fleet.model.access.rights import Rights
+from fleet.model.access.session import Session, SessionEnd
 from fleet.model.errors import DatabaseUnavailable, Unauthenticated
 from fleet.model.nodes.node_token import expiry_us
 from fleet.model.request import is_name
 from fleet.names import SYSTEM
 from fleet.release import RELEASE, is_older
+from fleet.services.access import sessions
 from fleet.services.access.caller import Caller as Caller  # noqa: PLC0414 - its earlier home
+from fleet.services.access.sessions import SessionGrants
 from fleet.telemetry import get_logger
 
 if TYPE_CHECKING:
@@ -54,6 +61,8 @@ NODE_TOKEN_PREFIX: Final = "fleet-node."  # noqa: S105
 INVALID_TOKEN: Final = "the token is missing, not valid or expired; get one from POST /auth"  # noqa: S105
 _WRONG_KEY: Final = "the namespace or its key is wrong"
 _SUSPENDED: Final = "the key is suspended since a restore of the database; the admin must run `fleet ctl confirm-keys`"
+_KEY_CLAIMS: Final = {"ns": str, "key": str, "made": int, "exp": int}
+_PERSON_CLAIMS: Final = {"ns": str, "sid": str, "grant": str, "exp": int}
 
 # Secrets are random or long, so a moderate cost is enough. With another cost, no login would find a chosen secret.
 _HASHER: Final = PasswordHasher(time_cost=2, memory_cost=19_456, parallelism=1)
@@ -120,8 +129,13 @@ def signed_claims(token: str, secret: str) -> Mapping[str, Any] | None:
         claims = _decoded(token, secret)
     except (jwt.PyJWTError, UnicodeError):
         return None
-    types = [type(claims.get(name)) for name in ("ns", "key", "made", "exp")]
-    return claims if types == [str, str, int, int] else None
+    required = _PERSON_CLAIMS if "sid" in claims else _KEY_CLAIMS
+    return claims if all(type(claims.get(name)) is kind for name, kind in required.items()) else None
+
+
+def _token_id(claims: Mapping[str, Any]) -> str:
+    """Not a hash of the token itself: base64 can spell one signature in several ways."""
+    return hashlib.sha256(json.dumps(claims, sort_keys=True).encode()).hexdigest()
 
 
 def _decoded(token: str, secret: str) -> Mapping[str, Any]:
@@ -185,9 +199,41 @@ class Authenticator:
         seconds = TOKEN_SECONDS if found.left_us is None else min(TOKEN_SECONDS, found.left_us // 1_000_000)
         if seconds < 1:
             raise Unauthenticated(_WRONG_KEY)
-        expires_at = int(self.clock()) + seconds
-        claims = {"ns": namespace, "key": found.name, "made": found.created_at_us, "exp": expires_at, "aud": RELEASE}
-        return Token(jwt.encode(claims, self.secret, algorithm="HS256"), seconds, found.rights)
+        return self._issue({"ns": namespace, "key": found.name, "made": found.created_at_us}, seconds, found.rights)
+
+    def session(self, secret: str, address: str) -> SessionGrants:
+        return sessions.require_usable(self.database, self._find_session(secret, address))
+
+    def session_token(self, secret: str, address: str, grant_id: str | None, namespace: str | None) -> Token:
+        held = self.session(secret, address)
+        grant = held.choose(grant_id, namespace)
+        stored_sessions.extend(self.database, held.session)
+        claims = {"ns": grant.namespace, "sid": held.session.id, "grant": grant.id}
+        return self._issue(claims, TOKEN_SECONDS, grant.rights)
+
+    def sign_out(self, token: str, address: str) -> None:
+        """End a key's token, or a person's session. The token may have expired, because its consoles outlast it."""
+        claims = signed_claims(token, self.secret)
+        if claims is None:
+            self.failures.token_failed(address)
+            raise Unauthenticated(INVALID_TOKEN)
+        if "sid" in claims:
+            if (session := stored_sessions.get(self.database, claims["sid"])) is not None:
+                sessions.end(self.database, session, SessionEnd.SIGNED_OUT)
+            return
+        if self._credential_of(claims) is None:
+            return
+        by = Caller(namespace=claims["ns"], key=claims["key"]).by
+
+        def work(conn: Connection) -> None:
+            if not ended_tokens.has_ended(conn, _token_id(claims), claims.get("issued", 0)):
+                ended_tokens.end(conn, _token_id(claims))
+                events.record(conn, "namespace", claims["ns"], "signed out", {"key": claims["key"]}, by=by)
+
+        self.database.unit(work)
+
+    def sign_out_session(self, secret: str, address: str) -> None:
+        sessions.end(self.database, self._find_session(secret, address), SessionEnd.SIGNED_OUT)
 
     def cached(self, token: str) -> Caller | None:
         """Return the caller of a recently verified token, without blocking."""
@@ -206,8 +252,24 @@ class Authenticator:
         return caller
 
     def key_is_valid(self, token: str) -> bool:
-        """Whether the key behind a token that `verify` has accepted still works. A connection may outlast its token."""
-        return self._credential_of(_decoded(token, self.secret)) is not None
+        """Whether the access behind a token that `verify` has accepted lasts. A connection may outlast its token."""
+        claims = _decoded(token, self.secret)
+        if "sid" in claims:
+            return sessions.caller_of(self.database, claims["sid"], claims["grant"]) is not None
+        return self._credential_of(claims) is not None
+
+    def _issue(self, claims: Mapping[str, Any], seconds: int, rights: Rights) -> Token:
+        now = self.clock()
+        # With `jti`, two logins at one moment have two tokens, and a sign-out ends only one.
+        own = {"issued": int(now * 1e6), "exp": int(now) + seconds, "aud": RELEASE, "jti": secrets.token_hex(8)}
+        return Token(jwt.encode({**claims, **own}, self.secret, algorithm="HS256"), seconds, rights)
+
+    def _find_session(self, secret: str, address: str) -> Session:
+        session = sessions.find(self.database, secret)
+        if session is None:
+            self.failures.token_failed(address)
+            raise sessions.ended(SessionEnd.UNKNOWN)
+        return session
 
     def _find_named(self, namespace: str, key: str) -> Credential | None:
         candidates: list[Credential] = []
@@ -238,23 +300,28 @@ class Authenticator:
         seconds = min(CACHE_SECONDS, claims["exp"] - self.last_time)
         if seconds <= 0 or is_older(RELEASE, claims.get("aud", RELEASE)):
             raise Unauthenticated(INVALID_TOKEN)  # validly signed, so not counted as a failure
-        credential = self._credential_of(claims)
-        if credential is None:
+        caller = None
+        if "sid" in claims:
+            caller = sessions.caller_of(self.database, claims["sid"], claims["grant"])
+        elif (credential := self._credential_of(claims)) is not None:
+            caller = Caller(
+                namespace=claims["ns"],
+                key=credential.name,
+                expires_at_us=credential.expires_at_us,
+                rights=credential.rights,
+            )
+            if credential.left_us is not None:
+                seconds = min(seconds, credential.left_us / 1e6)
+        if caller is None:
             return None
-        caller = Caller(
-            namespace=claims["ns"],
-            key=credential.name,
-            expires_at_us=credential.expires_at_us,
-            rights=credential.rights,
-        )
-        if credential.left_us is not None:
-            seconds = min(seconds, credential.left_us / 1e6)
         if len(self._cache) >= TOKENS_CACHED_MAX:
             self._cache.clear()
         self._cache[token] = (caller, read_at + seconds)
         return caller
 
     def _credential_of(self, claims: Mapping[str, Any]) -> Credential | None:
+        if ended_tokens.has_ended(self.database, _token_id(claims), claims.get("issued", 0)):
+            return None
         for credential in namespace_keys.credentials(self.database, claims["ns"], claims["key"]):
             if (credential.name, credential.created_at_us) == (claims["key"], claims["made"]):
                 return None if credential.suspended else credential

@@ -25,6 +25,7 @@ class Caller:
     expires_at_us: int | None = None
     rights: Rights = OWNER
     person: Person | None = None  # in place of a key
+    grant_id: str | None = None  # of the person
 
     @property
     def by(self) -> Actor:

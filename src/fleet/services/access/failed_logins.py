@@ -1,4 +1,4 @@
-"""Rate limits for failed authentication (docs/adr/0015).
+"""Rate limits for failed authentication, and for the steps of sign-ins (docs/adr/0015).
 
 Limits count by client address, so an attacker elsewhere cannot lock a namespace out. A window starts with its first
 failure, and a success does not reset it. Attempts are checked before and counted after the key is verified, so
@@ -26,6 +26,7 @@ WINDOW_SECONDS: Final = 60
 PAIR_MAX: Final = 10
 ADDRESS_MAX: Final = 50
 TOKENS_MAX: Final = 100
+SIGN_IN_STEPS_MAX: Final = 120  # a sign-in has two, and each costs requests to the identity provider
 REDIS_SECONDS: Final = 0.25
 REDIS_PAUSE_SECONDS: Final = 5.0
 BLOCKS_CACHED_MAX: Final = 10_000
@@ -35,6 +36,7 @@ BUDGETS: Final = {
     "logins_to_one_namespace": (PAIR_MAX, "too many failed logins to this namespace from this address"),
     "logins": (ADDRESS_MAX, "too many failed logins from this address"),
     "tokens": (TOKENS_MAX, "too many tokens from this address were not valid"),
+    "sign_in_steps": (SIGN_IN_STEPS_MAX, "too many sign-ins from this address"),
 }
 
 T = TypeVar("T")
@@ -87,6 +89,11 @@ class FailedLogins:
 
     def token_failed(self, address: str) -> None:
         counter = FailureCounter("tokens", grouped(address))
+        self._check(counter)
+        self._count(counter)
+
+    def count_sign_in_step(self, address: str) -> None:
+        counter = FailureCounter("sign_in_steps", grouped(address))
         self._check(counter)
         self._count(counter)
 

@@ -34,7 +34,7 @@ from requests.adapters import HTTPAdapter
 
 from fleet.model.access.person import Person
 from fleet.model.access.provider import Provider
-from fleet.model.errors import ProviderUnavailable, Unauthenticated
+from fleet.model.errors import ProviderRefusesClient, ProviderUnavailable, Unauthenticated
 
 SILENCE_SECONDS_MAX: Final = 5.0
 ANSWER_SECONDS_MAX: Final = 10.0
@@ -61,7 +61,7 @@ ALGORITHMS: Final = (
     "Ed25519",
 )
 _REQUIRED_ENDPOINTS: Final = ("authorization_endpoint", "token_endpoint", "jwks_uri")
-_OPTIONAL_ENDPOINTS: Final = ("userinfo_endpoint", "revocation_endpoint")
+_OPTIONAL_ENDPOINTS: Final = ("userinfo_endpoint",)
 _REFUSALS_OF_A_PERSON: Final = frozenset({"invalid_grant", "access_denied", "login_required", "token_inactive"})
 
 logging.getLogger("authlib").setLevel(logging.INFO)  # at the level DEBUG, it logs the code verifier
@@ -119,7 +119,6 @@ def discover(provider: Provider) -> "ProviderClient":
         methods = metadata.get("token_endpoint_auth_methods_supported") or ["client_secret_basic"]
         if provider.client_secret and "client_secret_basic" not in methods:
             app.client_kwargs["token_endpoint_auth_method"] = "client_secret_post"  # noqa: S105 - no secret
-            app.client_kwargs["revocation_endpoint_auth_method"] = "client_secret_post"
         app.fetch_jwk_set()
     return ProviderClient(provider, app)
 
@@ -163,12 +162,6 @@ class ProviderClient:
         with _translated_errors(self._provider):
             answer = self._app.fetch_access_token(grant_type="refresh_token", refresh_token=refresh_token)
         return Tokens(answer=answer)
-
-    def revoke(self, refresh_token: str) -> None:
-        endpoint = self._app.server_metadata.get("revocation_endpoint")
-        if endpoint:
-            with _translated_errors(self._provider), self._app.client() as client:
-                client.revoke_token(endpoint, refresh_token, "refresh_token").raise_for_status()
 
     def identify(self, tokens: Tokens, nonce: str) -> Identity:
         with _translated_errors(self._provider):
@@ -244,6 +237,8 @@ def _translated_errors(provider: Provider) -> Iterator[None]:
     except AuthlibBaseError as error:
         if str(error.error) in _REFUSALS_OF_A_PERSON:
             raise Unauthenticated(f"the provider has refused the sign-in ({error.error})") from None
+        if str(error.error) in {"invalid_client", "unauthorized_client"}:
+            raise ProviderRefusesClient(f"{name} has refused fleet's client id or secret ({error.error})") from None
         raise ProviderUnavailable(f"{name} has refused fleet's request ({_quoted(error.error)})") from None
     except requests.HTTPError as error:
         response: Any = error.response
@@ -269,9 +264,6 @@ class _OtherIssuer(Exception):
 
 class _App(OAuth2Mixin[requests.Response], OpenIDMixin, BaseApp[requests.Response]):
     """Authlib's client without a web framework."""
-
-    def client(self) -> Any:
-        return self._get_oauth_client()
 
     def _update_server_metadata(self, metadata: dict[str, Any]) -> None:
         try:

@@ -24,6 +24,7 @@ from fleet.telemetry import get_logger, logged_errors
 
 POLL_SECONDS: Final = 5.0
 REFRESH_SECONDS: Final = 600.0  # the file's time shows a restore that this host has followed the ledger
+FORGET_SECONDS: Final = 6 * 3600.0
 WEEK_US: Final = 7 * 24 * 3600 * 1_000_000
 WEEKS_LISTED: Final = 4  # after the week in which a host's API last ran; then the host counts as gone
 
@@ -41,6 +42,7 @@ class RevocationKeeper:
         self._elapsed = elapsed
         self._copied_count: int | None = None
         self._refresh_at = float("-inf")
+        self._forget_at = float("-inf")
 
     def run(self) -> None:
         errors = logged_errors(_log, "revocations.copy_postponed", "revocations.copy_broke")
@@ -49,6 +51,10 @@ class RevocationKeeper:
                 self.merge_if_due()
 
     def merge_if_due(self) -> None:
+        # Not in every merge: other hosts watch the number of rows, in which a removed one would hide a new one.
+        if self._elapsed() >= self._forget_at:
+            self._db.unit(revocations.forget_outdated)
+            self._forget_at = self._elapsed() + FORGET_SECONDS
         if self._elapsed() >= self._refresh_at or revocations.count(self._db) != self._copied_count:
             self.merge()
 
@@ -77,7 +83,8 @@ class RevocationKeeper:
         now_us = cluster.now_us(db)
         earlier = revocation_file.read(path)  # first, or a concurrent revocation would look forgotten
         known = revocations.read(db)
-        if earlier is not None and (forgotten := earlier.revocations - known):
+        forgotten = _current(earlier, now_us) - known
+        if forgotten:
             replayed = db.unit(partial(replay, revoked=forgotten))
             _log.warning("revocations.replayed", keys=replayed.keys, nodes=replayed.nodes)
             known |= forgotten
@@ -87,8 +94,12 @@ class RevocationKeeper:
             db.unit(partial(revocations.add, revocations=[own_entry]))
             known |= {own_entry}
         with revocation_file.locked(path) as folder:
-            present = revocation_file.read(path)
-            merged = known | present.revocations if present else known
+            merged = known | _current(revocation_file.read(path), now_us)
             copy = Copy(ledger_id=ledger_id, host=self._host, revocations=merged, copied_at_us=now_us)
             revocation_file.write(path, folder, copy)
         return len(known)
+
+
+def _current(copy: Copy | None, now_us: int) -> frozenset[Revocation]:
+    copied = copy.revocations if copy else frozenset()
+    return frozenset(revocation for revocation in copied if not revocation.is_outdated(now_us))

@@ -1,4 +1,4 @@
-"""Keeps a restored backup from reviving the keys and node tokens that were revoked after it (docs/adr/0089).
+"""Keeps a restored backup from reviving the keys, tokens and sessions that have ended since (docs/adr/0089).
 
 A host's file has all revocations up to its last merge, and each later one that its own API has answered. So the record
 is complete only with the file of every host that could have answered one after the newest merge.
@@ -14,7 +14,7 @@ from sqlalchemy import Connection
 
 from fleet.ledger.backup import history
 from fleet.ledger.db.database import Database
-from fleet.ledger.records.access import revocations, suspensions
+from fleet.ledger.records.access import ended_tokens, revocations, sessions, suspensions
 from fleet.ledger.records.access.replay import replay
 from fleet.ledger.records.access.revocations import Kind, Revocation
 from fleet.ledger.upgrades import activity
@@ -51,7 +51,9 @@ def revoke_again(db: Database, admin_key_file: Path, by: Actor, other_copies: Se
 
     def work(conn: Connection) -> RestoredKeys:
         replayed = replay(conn, forgotten)
+        sessions.forget_all(conn)  # the provider has replaced their refresh tokens since
         if not is_complete:
+            ended_tokens.end_all(conn)
             revocations.add(conn, [gap])
             suspensions.suspend(conn, SYSTEM, FILE_KEY_PREFIX, by=by)
         suspended = suspensions.listing(conn)

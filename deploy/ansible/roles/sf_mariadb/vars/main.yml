@@ -101,9 +101,10 @@ sf_mariadb_table_grants:
   operations: {api: *no_delete, reconciler: *all}
   people: {api: *all, reconciler: []}
   pool_identities: {api: *all, reconciler: *all}
-  revocations: {api: [SELECT, INSERT], reconciler: []}
+  revocations: {api: [SELECT, INSERT, DELETE], reconciler: []}
   rule_watches: {api: [SELECT, INSERT, DELETE], reconciler: [SELECT, INSERT, DELETE]}
   scheduler_node_capacity: {api: *all, reconciler: *all}
+  sessions: {api: *all, reconciler: []}
   shared_addresses: {api: [SELECT, INSERT, DELETE], reconciler: [SELECT, INSERT, DELETE]}
   snapshot_checks: {api: *all, reconciler: [SELECT]}
   snapshot_holds: {api: *all, reconciler: [SELECT]}

@@ -1,6 +1,7 @@
 """The secrets that were ended before their time. Each revocation adds its row in its own transaction.
 
-No row ever changes or goes, so two copies of this table are merged by their union (docs/adr/0089).
+No row ever changes, so two copies of this table are merged by their union (docs/adr/0089). Only a sign-out goes,
+once that which it has ended would have expired anyway.
 """
 
 import hashlib
@@ -18,6 +19,7 @@ AT_ONCE: Final = 0
 INSERT = Insert("INSERT {ignore} INTO revocations (kind, subject, ends_at) VALUES (:kind, :subject, :ends_at_us)")
 ALL = Sql("SELECT kind, subject, ends_at FROM revocations")
 COUNT = Sql("SELECT COUNT(*) FROM revocations")
+FORGET = Sql("DELETE FROM revocations WHERE kind = :kind AND ends_at < {now}")
 
 
 class Kind(StrEnum):
@@ -30,6 +32,7 @@ class Kind(StrEnum):
     CERTIFICATE = "certificate"  # HOST SERIAL ISSUER; see `nodes/node_certificates.py`
     GRANT = "grant"  # its id
     PROVIDER = "provider"  # the id of the identity provider's settings
+    SIGN_OUT = "sign_out"  # the id of a session or of a token; the row may go after `ends_at_us`
     GAP = "gap"  # a random name; revocations before this row may be missing
     API_HOST = "api_host"  # a host whose API may answer revocations until `ends_at_us`
 
@@ -38,6 +41,9 @@ class Revocation(NamedTuple):
     kind: str
     subject: str
     ends_at_us: int = AT_ONCE
+
+    def is_outdated(self, now_us: int) -> bool:
+        return self.kind == Kind.SIGN_OUT and self.ends_at_us < now_us
 
 
 def secret_subject(key_hash: str, created_at_us: int) -> str:
@@ -67,6 +73,10 @@ def add_key(conn: Connection, key: Any, ends_at_us: int = AT_ONCE) -> None:
 def add_token(conn: Connection, token_digest: str) -> None:
     if token_digest:
         add(conn, [Revocation(Kind.NODE_TOKEN, token_subject(token_digest))])
+
+
+def forget_outdated(conn: Connection) -> None:
+    FORGET.run(conn, kind=str(Kind.SIGN_OUT))
 
 
 def read(source: Source) -> frozenset[Revocation]:

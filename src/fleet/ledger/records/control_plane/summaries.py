@@ -44,6 +44,8 @@ class Subject(StrEnum):
     STAMP = "stamp"  # see `backup/loading.py`
     LOST_WRITES = "lost_writes"  # see `services/audit/lost_writes.py`
     PAUSE = "pause"  # stored when one has ended; see `pauses.py`
+    PROVIDER_DISCOVERY = "provider_discovery"  # this and the next: `access/provider_problems.py`
+    PROVIDER_TOKENS = "provider_tokens"
     EVENT_COUNTS = "event_counts"
     USAGE_RETENTION = "usage_retention"  # the last event that it has examined
 

@@ -16,6 +16,7 @@ options:
   api_key:
     description:
       - A key of O(api_namespace). The default is E(FLEET_KEY).
+      - Without a key, the login of C(fleet login) is used. Its URL, namespace and CA are then the defaults.
       - Take it from a vault. For an error in the YAML or in a template, Ansible quotes the lines up to its place.
     type: str
   api_key_file:
