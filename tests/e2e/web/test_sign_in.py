@@ -33,6 +33,7 @@ def page(browser, served, db):
     load(browser, f"{served.url}/#/snapshots")
     yield browser
     load(browser, served.url)
+    browser.wait_for("document.readyState === 'complete' && $('#sign-out')")
     browser.run("$('#sign-out').click()")
 
 
@@ -61,7 +62,8 @@ def test_person_chooses_a_namespace_switches_and_signs_out(page, served, db):
     log_in_at_provider(page, "ann")
     page.activate("shop: operator of role=web")
 
-    page.sees("ann@example.org")
+    page.sees("Sign out")
+    assert page.texts("#person") == ["ann@example.org"]
     assert page.run("location.href") == f"{served.url}/#/snapshots"
     assert page.texts("#user") == ["shop"]
     page.activate("Switch")
