@@ -114,11 +114,13 @@ function showView() {
   showTitle();
 }
 
-function showRights({ role, tag, read_only: isReadOnly }) {
-  at("rights").classList.toggle("full", role === "owner");
+function showRights({ role, tag, read_only: isReadOnly, person, hasChoice }) {
+  at("rights").classList.toggle("full", role === "owner" && !person);
   patch(at("rights"), [
+    person && el("small", { id: "person" }, person),
     el("span.badge", { title: "Your role" }, isReadOnly ? `${role}, read-only` : role),
     tag && el("span.badge", { title: "You see only the guests with this tag" }, tag),
+    hasChoice && el("a", { href: "/sign-in/#switch" }, "Switch"),
   ]);
 }
 
@@ -136,7 +138,8 @@ async function offerProvider() {
   const { page, provider } = await get("/auth/sign-in").catch(() => ({})); // A key needs no answer.
   const begin = () => location.assign(`${page}#${new URLSearchParams({ view: location.hash.slice(1) })}`);
   at("provider").hidden = !page;
-  patch(at("provider"), page && [button(`Sign in with ${provider}`, begin, "primary"), el("small", "or with a key:")]);
+  patch(at("provider"), page && button(`Sign in with ${provider}`, begin, "primary"));
+  patch(at("key-advice"), `${page ? "Or use" : "Use"} the namespace and the key that your admin gave you.`);
 }
 
 /** An expired session only hides its view and dialogs, so that the same user finds a half-filled form again. */
@@ -150,8 +153,6 @@ function showSession(reason) {
     offerProvider();
     return at("key").focus();
   }
-  at("person").textContent = session.person ?? "";
-  at("switch").hidden = !session.hasChoice;
   at("user").textContent = at("namespace").value = session.namespace;
   showRights(session);
   showVersion();
