@@ -6,6 +6,7 @@ import pytest
 
 from fleet.ledger.records.access import namespaces
 from fleet.model.access.actor import FLEET
+from fleet.model.access.permissions import Permission
 from fleet.model.instances.update import InstanceUpdate
 from fleet.queue.jobs import NOTICE
 from fleet.services.base.calls import NodeScope
@@ -65,7 +66,14 @@ def test_floating_address_counts_and_one_that_a_guest_has_only_reported_does_not
     for made in (older, owner):
         set_state(ctx, made, "running")
     report(ctx, older, addresses=("2001:db8::60",))
-    update_instance(ctx, owner.uuid, None, InstanceUpdate(floating_addresses={"lan": [FIXED]}), by=FLEET)
+    update_instance(
+        ctx,
+        owner.uuid,
+        None,
+        InstanceUpdate(floating_addresses={"lan": [FIXED]}),
+        permissions=[Permission.CHOOSE_ADDRESSES],
+        by=FLEET,
+    )
 
     assert learnt_by(ctx, "b") == {"lan": sorted([FIXED, address_of(ctx, owner)])}
 
@@ -93,6 +101,6 @@ def test_named_address_is_announced_to_the_nodes_of_its_network(ctx):
 
     set_state(ctx, owner, "stopped")
     change = InstanceUpdate(networks=["lan"], fixed_addresses={"lan": {"addresses": ["2001:db8::6/64"]}})
-    update_instance(ctx, owner.uuid, None, change, by=FLEET)
+    update_instance(ctx, owner.uuid, None, change, permissions=[Permission.CHOOSE_ADDRESSES], by=FLEET)
     assert notified() == node_ids
     assert learnt_by(ctx, "a") == {"lan": ["2001:db8::6"]}

@@ -592,7 +592,7 @@ def recreated(ctx: Context, worker: WorkerContext) -> None:
     carry_out(worker, take_snapshot(ctx, made.uuid, None, "last", by=FLEET).operation_id)
     carry_out(worker, delete_instance(ctx, made.uuid, None, by=FLEET).operation_id)
     snapshot = catalogue.find(ctx.database, "last", None)
-    back = recreate(ctx, snapshot, is_admin=True, by=FLEET).created
+    back = recreate(ctx, snapshot, may_name_addresses=True, by=FLEET).created
     carry_out(worker, back.operation_id)
     carry_out(worker, delete_instance(ctx, back.uuid, None, by=FLEET).operation_id)
     catalogue.delete(ctx, snapshot, by="system/admin")

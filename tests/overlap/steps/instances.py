@@ -2,6 +2,7 @@
 
 from fleet.ledger.records.control_plane import cluster_config
 from fleet.model.access.actor import FLEET
+from fleet.model.access.permissions import Permission
 from fleet.model.instances.update import InstanceUpdate
 from fleet.model.lifecycle import OperationKind
 from fleet.model.request import InstanceRequest
@@ -111,7 +112,7 @@ def update(world, name, change):
         "unprotect": {"protected": False},
     }
     wanted = InstanceUpdate(**bodies[change])
-    placed(update_instance(world.ctx, instance.uuid, instance.namespace, wanted, may_waive=True, by=FLEET))
+    placed(update_instance(world.ctx, instance.uuid, instance.namespace, wanted, permissions=set(Permission), by=FLEET))
     if change == "protect":
         world.losses.protected.add(instance.uuid)
     elif change == "unprotect":

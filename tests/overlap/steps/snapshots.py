@@ -70,7 +70,9 @@ def recreate(world, name, source):
     """The steps find an instance by its name, so it gets a new one. No name then stands in the way of a twin."""
     require(name not in world.uuids)
     found = snapshot_named(world, source)
-    world.uuids[name] = placed(recreating.recreate(world.ctx, found, name=name, is_admin=True, by=FLEET)).created.uuid
+    world.uuids[name] = placed(
+        recreating.recreate(world.ctx, found, name=name, may_name_addresses=True, by=FLEET)
+    ).created.uuid
     world.invariants.contents.asked_for[world.uuids[name]] = found.uuid
 
 

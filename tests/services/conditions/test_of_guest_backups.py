@@ -5,6 +5,7 @@ import pytest
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.snapshots import snapshot_policies
 from fleet.model.access.actor import FLEET
+from fleet.model.access.permissions import Permission
 from fleet.model.errors import Conflict
 from fleet.model.instances.update import InstanceUpdate
 from fleet.model.snapshots.snapshot_policy import CLUSTER
@@ -57,7 +58,7 @@ def test_guests_are_one_condition_after_a_day(db, ctx, monkeypatch):
     assert condition.sentence.endswith(" and 2 more.")
 
     for row in rows(db, "SELECT uuid FROM instances"):
-        update_instance(ctx, row["uuid"], None, OFF, may_waive=True, by=FLEET)
+        update_instance(ctx, row["uuid"], None, OFF, permissions=set(Permission), by=FLEET)
     assert found(db) == {}
 
 
@@ -65,11 +66,13 @@ def test_only_the_admin_takes_a_guest_out(db, ctx):
     uuid = running(ctx, SMALL | {"name": "web", "snapshot_policy": "off"}).uuid
     age(db)
     update_instance(ctx, uuid, NAMESPACE, OFF, by=FLEET)
-    update_instance(ctx, uuid, None, InstanceUpdate(snapshot_policy="off", dry_run=True), may_waive=True, by=FLEET)
-    update_instance(ctx, uuid, None, InstanceUpdate(notes="seen"), may_waive=True, by=FLEET)
+    update_instance(
+        ctx, uuid, None, InstanceUpdate(snapshot_policy="off", dry_run=True), permissions=set(Permission), by=FLEET
+    )
+    update_instance(ctx, uuid, None, InstanceUpdate(notes="seen"), permissions=set(Permission), by=FLEET)
     assert list(found(db)) == ["guests_unsaved"]
 
-    update_instance(ctx, uuid, None, OFF, may_waive=True, by=FLEET)
+    update_instance(ctx, uuid, None, OFF, permissions=set(Permission), by=FLEET)
     assert found(db) == {}
 
     update_instance(ctx, uuid, NAMESPACE, InstanceUpdate(snapshot_policy="on"), by=FLEET)

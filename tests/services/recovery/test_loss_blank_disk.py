@@ -168,7 +168,7 @@ def test_fork_copy_and_recreated_guest_get_its_hardware(site, specs, installer):
     copy = site.create("copy", snapshot="installed")
     delete_instance(site.context, uuid, None, by=FLEET)
     site.work()
-    again = recreate(site.context, snapshot, is_admin=True, by=FLEET).created
+    again = recreate(site.context, snapshot, may_name_addresses=True, by=FLEET).created
     site.work()
 
     by_uuid = {spec.uuid: spec for spec in specs}

@@ -2,12 +2,13 @@
 
 from fleet.ledger.records import events
 from fleet.ledger.records.events import EventFilter
+from fleet.model.access.permissions import Permission
 from fleet.model.instances.update import InstanceUpdate
 from fleet.services.operations.changes.update import update_instance
 
 
 def update(ctx, uuid, **body):
-    return update_instance(ctx, uuid, None, InstanceUpdate.model_validate(body), may_waive=True, by="ann")
+    return update_instance(ctx, uuid, None, InstanceUpdate.model_validate(body), permissions=set(Permission), by="ann")
 
 
 def on(node):

@@ -19,7 +19,7 @@ from fleet.api.routing import make_router
 from fleet.api.shakenfist.routes import router as shakenfist
 from fleet.model.access.permissions import Permission
 from tests.support.api.api_client import admin_on_sqlite
-from tests.support.api.served import As
+from tests.support.api.served import METRICS, As
 
 EXPECTED = tomllib.loads(Path(__file__).with_name("access.toml").read_text())
 RIGHTS = {
@@ -65,7 +65,10 @@ def admin(tmp_path_factory: pytest.TempPathFactory) -> Iterator[As]:
 @pytest.fixture(scope="module")
 def tokens(admin: As) -> Tokens:
     admin.post("/auth/namespaces", {"name": "shop"}).raise_for_status()
-    admin.post("/nodes", {"name": "n1", "backend": "simulated"}).raise_for_status()
+    admin.post("/nodes", {"name": "n1", "backend": "simulated", "labels": {"rack": "north"}}).raise_for_status()
+    admin.put("/admin/config/NODE_METRICS_MAX_AGE_SECONDS", {"value": 900}).raise_for_status()
+    admin.put("/admin/config/SHOW_NODES_TO_TENANTS", {"value": False}).raise_for_status()
+    admin.put("/nodes/n1/metrics", {"metrics": METRICS}).raise_for_status()
     found = {"node": admin.post("/nodes/n1/token", {}).json()["token"], "stranger": ""}
     for caller in in_both(*RIGHTS):
         namespace, name = caller.split("/")
@@ -162,6 +165,20 @@ def test_a_refusal_names_the_needed_role(
     assert problem["detail"].startswith(f"the key {caller} {reason}, and may not ")
     assert problem["detail"].endswith(f"; that needs the role {needed}")
     assert problem.get("read_only", False) == (reason == "is read-only")
+
+
+@pytest.mark.parametrize(("caller", "is_told"), [("system/viewer", True), ("system/operator", False)])
+@pytest.mark.parametrize("path", ["/placements/explain", "/instances/batch"])
+def test_only_who_sees_nodes_learns_their_labels(
+    admin: As, tokens: Tokens, path: str, caller: str, is_told: bool
+) -> None:
+    rule = {"resource": "metal_server", "operator": "has_not", "tags": {"rack": "North"}}
+    request = {"cpus": 1, "memory_mb": 64, "placement_rules": [rule]}
+    body = request if path.endswith("explain") else {"instance": request, "count": 2, "dry_run": True}
+
+    answer = admin.client.post(path, headers=tokens[caller], json=body).raise_for_status()
+
+    assert ("rack=north" in answer.text) == is_told
 
 
 def test_the_api_does_not_start_with_a_route_without_a_permission(monkeypatch: pytest.MonkeyPatch) -> None:

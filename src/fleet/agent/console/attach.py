@@ -107,7 +107,7 @@ class Consoles:
         uuid = question[kind]
         seat = _Seat(kind, question["namespace"])
         with ExitStack() as on_error:
-            predecessors = self._take_seat(seat, uuid, is_admin=question["is_admin"])
+            predecessors = self._take_seat(seat, uuid, may_exceed=question["may_exceed"])
             on_error.callback(self._vacate, seat)
             channel = self._open_channel(question["node_id"], question["session"], kind)
             on_error.callback(channel.close)
@@ -140,7 +140,7 @@ class Consoles:
             return screen
         return ScreenPump(screen, partial(self._rates.spend, seat.namespace))
 
-    def _take_seat(self, seat: _Seat, uuid: str, *, is_admin: bool) -> list[_Seat]:
+    def _take_seat(self, seat: _Seat, uuid: str, *, may_exceed: bool) -> list[_Seat]:
         """Return the seats that it replaces. Those that should have left already count against the limits."""
         counted = _COUNTED_AS[seat.kind]
         is_screenshot = seat.kind is SessionKind.SCREENSHOT
@@ -152,7 +152,7 @@ class Consoles:
             staying = [other for other in seats if other not in predecessors[-1:]]
             if sum(1 for other in staying if other.namespace == seat.namespace) >= of_namespace_max:
                 raise _TooMany(f"the namespace has {of_namespace_max} {counted} on this node")
-            if len(staying) >= of_node_max and not is_admin:
+            if len(staying) >= of_node_max and not may_exceed:
                 raise _TooMany(f"the instance's node has {of_node_max} {counted}")
             self._seats[seat] = uuid
             return predecessors

@@ -41,7 +41,7 @@ def show_attention(request: Request, ctx: ContextDep, caller: CallerDep) -> Atte
     """Show what needs attention: all conditions. A tenant sees its own."""
     served = expiring.of_api(ctx.settings.node_name, request.app.state.certificate_expiry())
     troubles = attention.read(ctx.database, caller.reach, served)
-    is_admin = caller.reach is None
+    is_admin = caller.may(Permission.READ_CLUSTER)
     # A stall ends the reconciler's lease. Only then is it worth waiting for the answer of each server.
     may_be_stalled = is_admin and leases.holder_of(ctx.database, reconcilers.LEASE_NAME) is None
     stalls = of_servers.find_stalls(ctx.database) if may_be_stalled else []

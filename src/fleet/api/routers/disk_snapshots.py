@@ -334,7 +334,9 @@ async def verify_snapshot(
     """Read and check all files that a snapshot needs. `spoiled` has the result once `verifying` is false again."""
     found = await run_sync(find_snapshot, ctx, caller, snapshot, namespace)
     catalogue.require_ready(found)
-    await run_sync(partial(verification.request, ctx, found, is_admin=caller.scope is None), limiter=_requests)
+    await run_sync(
+        partial(verification.request, ctx, found, is_admin=caller.may(Permission.EXCEED_LIMITS)), limiter=_requests
+    )
     request.app.state.verifier.wake()
     return await run_sync(show_snapshot, ctx, caller, found.uuid)
 

@@ -15,7 +15,7 @@ from starlette.responses import Response
 from fleet.api.access import needs
 from fleet.api.dependencies import CallerDep, ContextDep, RetryKeyDep
 from fleet.api.problems import errors
-from fleet.api.routers.instances import refusal_response, sees_nodes, waives_backup
+from fleet.api.routers.instances import label_warnings, refusal_response, sees_nodes, waives_backup
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, ShownState, json_response
 from fleet.api.throttles import CpuThrottle
@@ -97,7 +97,7 @@ def _create(
     if is_waived:
         unsaved_guests.waive(ctx.database, [member.uuid for member in created.members])
     members = [member.kept() | {"operation_id": member.operation_id or None} for member in created.members]
-    return _answer(body, members, created.warnings, 201)
+    return _answer(body, members, [*created.warnings, *label_warnings(ctx, caller, body.instance)], 201)
 
 
 def _preview(ctx: Context, caller: Caller, namespace: str, body: GroupRequest) -> Response:
@@ -105,7 +105,8 @@ def _preview(ctx: Context, caller: Caller, namespace: str, body: GroupRequest) -
     if isinstance(preview, Refusal):
         return _refused(ctx, caller, body, preview)
     shows_nodes = sees_nodes(ctx, caller)
-    return _answer(body, [{"node": node if shows_nodes else None} for node in preview.nodes], preview.warnings, 200)
+    warnings = [*preview.warnings, *label_warnings(ctx, caller, body.instance)]
+    return _answer(body, [{"node": node if shows_nodes else None} for node in preview.nodes], warnings, 200)
 
 
 def _answer(body: GroupRequest, members: Sequence[dict[str, Any]], warnings: Sequence[str], status: int) -> Response:
@@ -124,6 +125,6 @@ def _refused(ctx: Context, caller: Caller, body: GroupRequest, refusal: Refusal)
         extra["remedies"] = [remedy.as_dict() for remedy in refusal.remedies()]
     pin = body.instance.placement.node
     nearest = misspellings.of_refusal(
-        ctx, refusal.code, [pin], body.instance.image, is_admin=caller.may(Permission.SEE_NODES)
+        ctx, refusal.code, [pin], body.instance.image, sees_nodes=caller.may(Permission.SEE_NODES)
     )
     return refusal_response(ctx, replace(refusal, extra=extra, decision=None, remedies=None), nearest=nearest)

@@ -179,7 +179,7 @@ def _refused_create(ctx: Context, caller: Caller, namespace: str, body: Instance
     offers_room = caller.may(Permission.CHOOSE_NODES) and not body.make_room
     room = partial(room_answer, ctx, namespace, body) if offers_room else dict
     nearest = misspellings.of_refusal(
-        ctx, refusal.code, [body.placement.node], body.image, is_admin=caller.may(Permission.SEE_NODES)
+        ctx, refusal.code, [body.placement.node], body.image, sees_nodes=caller.may(Permission.SEE_NODES)
     )
     return refusal_response(ctx, refusal, room, nearest)
 
@@ -190,6 +190,14 @@ def _with_warnings(content: dict[str, Any], warnings: Sequence[str]) -> dict[str
 
 def sees_nodes(ctx: Context, caller: Caller) -> bool:
     return caller.may(Permission.SEE_NODES) or ctx.configuration().show_nodes_to_tenants
+
+
+def label_warnings(ctx: Context, caller: Caller, request: InstanceRequest) -> list[str]:
+    return misspellings.label_warnings(ctx, request) if sees_nodes(ctx, caller) else []
+
+
+def _spelling_warnings(ctx: Context, caller: Caller, namespace: str, body: InstanceRequest) -> tuple[str, ...]:
+    return (*misspellings.tag_warnings(ctx, namespace, body), *label_warnings(ctx, caller, body))
 
 
 def _answers(ctx: Context, caller: Caller, views: list[InstanceView]) -> list[InstanceAnswer]:
@@ -251,7 +259,7 @@ async def create(request: Request, ctx: ContextDep, caller: CallerDep, body: Ins
     if body.snapshot:
         warnings += await run_sync(guest_settings.copy_warnings, ctx.database, namespace, body.snapshot)
     if (body.placement_rules or body.affinity_spec) and misspellings.may_misspell_tags(body):
-        warnings += await run_sync(misspellings.tag_warnings, ctx, namespace, body)
+        warnings += await run_sync(_spelling_warnings, ctx, caller, namespace, body)
     content = _with_warnings(content, warnings)
     return json_response(content, 201 if created.node else 202, {"Location": f"/instances/{created.uuid}"})
 
@@ -302,8 +310,7 @@ def update(ctx: ContextDep, caller: CallerDep, uuid: InstancePath, body: Instanc
 
     An update that newly breaks a constraint of this or another instance is refused unless `force` is set.
     """
-    may_waive = caller.may(Permission.WAIVE_SAFEGUARDS)
-    result = update_instance(ctx, uuid, caller.scope, body, may_waive=may_waive, by=caller.by)
+    result = update_instance(ctx, uuid, caller.scope, body, permissions=caller.permissions, by=caller.by)
     if isinstance(result, Refusal):
         return refusal_response(ctx, result)
     answer = _answers(ctx, caller, [result.instance])[0].model_dump()
@@ -510,7 +517,9 @@ async def migrate(
         raise Forbidden("only the admin chooses the bandwidth of a migration")
 
     def refused(refusal: Refusal) -> Response:
-        nearest = misspellings.of_refusal(ctx, refusal.code, [body.node], "", is_admin=caller.may(Permission.SEE_NODES))
+        nearest = misspellings.of_refusal(
+            ctx, refusal.code, [body.node], "", sees_nodes=caller.may(Permission.SEE_NODES)
+        )
         return refusal_response(ctx, refusal, nearest=nearest)
 
     def explain_as_stopped() -> Explanation:

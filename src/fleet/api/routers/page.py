@@ -84,7 +84,7 @@ async def permissions(request: Request, caller: CallerDep) -> PermissionsAnswer:
         key=caller.key,
         role=caller.rights.role,
         tag=caller.rights.tag_text,
-        permissions=[permission for permission in Permission if caller.may(permission)],
+        permissions=caller.permissions,
         admin=caller.may(Permission.READ_CLUSTER),
         read_only=caller.rights.role is Role.VIEWER,
         routes=sorted(routes),

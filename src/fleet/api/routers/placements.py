@@ -1,6 +1,7 @@
 """`/placements`: questions about placement that change nothing."""
 
 import re
+from dataclasses import replace
 from functools import partial
 from typing import Annotated, Any, Final, Literal
 
@@ -12,7 +13,7 @@ from fleet.api.access import needs
 from fleet.api.dependencies import CallerDep, ContextDep, InstanceReference, resolve_instance
 from fleet.api.paging import Paging
 from fleet.api.problems import BriefAnswer, RemedyAnswer, errors
-from fleet.api.routers.instances import require_right_to_identity, sees_nodes, visible_instance
+from fleet.api.routers.instances import label_warnings, require_right_to_identity, sees_nodes, visible_instance
 from fleet.api.routers.rebalance import room_answer
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, json_response
@@ -197,13 +198,14 @@ async def explain_placement(request: Request, ctx: ContextDep, caller: CallerDep
             require_right_to_identity(caller, body)
             namespace = namespaces.target(ctx.database, caller, body.namespace)
             result = explain(ctx, namespace, body)
+            result = replace(result, warnings=(*result.warnings, *label_warnings(ctx, caller, body)))
             answer = result.as_dict(NODES_SHOWN_MAX)
             if result.decision.refused and caller.may(Permission.CHOOSE_NODES):
                 answer |= room_answer(ctx, namespace, body, quick=False)
             nodes = [body.placement.node]
             image = body.image
         nearest = misspellings.of_refusal(
-            ctx, result.decision.code, nodes, image, is_admin=caller.may(Permission.SEE_NODES)
+            ctx, result.decision.code, nodes, image, sees_nodes=caller.may(Permission.SEE_NODES)
         )
         answer["summary"] += did_you_mean(nearest)
         if brief := brief_of(result.decision):

@@ -60,10 +60,11 @@ async def recreate_instance(
 
     It is refused while the guest exists or may still run.
     """
+    may_name_addresses = caller.may(Permission.CHOOSE_ADDRESSES)
 
     def preview() -> Response:
         snapshot = find_snapshot(ctx, caller, body.snapshot, body.namespace)
-        recreation = prepared(ctx, snapshot, name=body.name, is_admin=caller.is_admin, by=caller.by)
+        recreation = prepared(ctx, snapshot, name=body.name, may_name_addresses=may_name_addresses, by=caller.by)
         wanted = recreation.new.applicant.request
         explanation = explain_request(ctx, wanted, None)
         placement = explanation.as_dict(NODES_SHOWN_MAX)
@@ -75,7 +76,9 @@ async def recreate_instance(
 
     def place() -> Response:
         snapshot = find_snapshot(ctx, caller, body.snapshot, body.namespace)
-        result = recreate(ctx, snapshot, name=body.name, is_admin=caller.is_admin, retry_key=key, by=caller.by)
+        result = recreate(
+            ctx, snapshot, name=body.name, may_name_addresses=may_name_addresses, retry_key=key, by=caller.by
+        )
         if isinstance(result, Refusal):
             return refusal_response(ctx, result)
         created = result.created

@@ -116,7 +116,9 @@ def _subject(ctx: Context, caller: Caller, body: ExceptionsBody) -> tuple[str, s
 
 
 def _scope(ctx: Context, caller: Caller, namespace: str | None) -> str:
-    return CLUSTER if namespace is None and caller.is_admin else namespaces.target(ctx.database, caller, namespace)
+    if namespace is None and caller.may(Permission.READ_CLUSTER):
+        return CLUSTER
+    return namespaces.target(ctx.database, caller, namespace)
 
 
 def _answer(policy: SnapshotPolicy, now: int) -> SnapshotPolicyAnswer:

@@ -106,7 +106,7 @@ def create(ctx: ContextDep, caller: CallerDep, body: CreateBody, retry_key: Retr
     created = create_instance(ctx, namespace, request, retry_key, shakenfist_request=body.record(images), by=caller.by)
     if isinstance(created, Refusal):
         nearest = misspellings.of_refusal(
-            ctx, created.code, [body.placed_on], request.image, is_admin=caller.may(Permission.SEE_NODES)
+            ctx, created.code, [body.placed_on], request.image, sees_nodes=caller.may(Permission.SEE_NODES)
         )
         return refusal_response(ctx, created, nearest=nearest)
     warnings = [*created.warnings, *guest_warnings(request), *misspellings.tag_warnings(ctx, namespace, request)]

@@ -37,9 +37,8 @@ class Caller:
         return Actor(f"{self.namespace}/{self.key}")
 
     @property
-    def is_admin(self) -> bool:
-        """Whether the caller reaches all namespaces and the nodes. A tag and the role `operator` never do."""
-        return self.may(Permission.READ_CLUSTER)
+    def permissions(self) -> list[Permission]:
+        return [permission for permission in Permission if self.may(permission)]
 
     @property
     def reach(self) -> Reach | None:

@@ -21,7 +21,7 @@ def create(db: Database, caller: Caller, name: str, retry_key: RetryKey | None) 
 
 
 def listing(db: Database, caller: Caller, limit: int, after: str) -> list[NamespaceView]:
-    if caller.is_admin:
+    if caller.may(Permission.READ_CLUSTER):
         return namespaces.listing(db, limit, after)
     own = namespaces.get(db, caller.namespace)
     return [own] if own is not None and own.name > after else []
@@ -31,7 +31,7 @@ def get(db: Database, caller: Caller, name: str, *, deleted: bool = False) -> Na
     """Raise the same NotFound for a missing namespace and for another tenant's."""
     found = namespaces.get(db, name, deleted=deleted) if caller.sees(name) else None
     if found is None:
-        raise NoSuch("namespace", nearest=similar_namespaces(db, name) if caller.is_admin else None)
+        raise NoSuch("namespace", nearest=similar_namespaces(db, name) if caller.may(Permission.READ_CLUSTER) else None)
     return found
 
 

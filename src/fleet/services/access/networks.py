@@ -11,6 +11,7 @@ from fleet.ledger.networks.members import Member
 from fleet.ledger.networks.records import StoredNetwork
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.requests.idempotency import Keyed
+from fleet.model.access.permissions import Permission
 from fleet.model.errors import NoSuch
 from fleet.model.expected_values import Values
 from fleet.model.input_errors import invalid, shown
@@ -46,7 +47,7 @@ def get(ctx: Context, caller: Caller, name: str) -> NetworkView:
 def interfaces(
     db: Database, caller: Caller, name: str, limit: int, after: str, *, filtered: bool | None
 ) -> list[Member]:
-    found = members.of(db, _find(db, caller, name).network, None if caller.is_admin else caller.namespace, after)
+    found = members.of(db, _find(db, caller, name).network, caller.scope, after)
     return list(islice((member for member in found if filtered in {None, member.interface.filtered}), limit))
 
 
@@ -98,9 +99,8 @@ def delete(ctx: Context, caller: Caller, name: str, *, expected: Values | None =
 
 
 def _visible(db: Database, caller: Caller, name: str | None = None) -> list[StoredNetwork]:
-    return [
-        stored for stored in records.listing(db, name) if caller.is_admin or stored.network.admits(caller.namespace)
-    ]
+    sees_all = caller.may(Permission.READ_CLUSTER)
+    return [stored for stored in records.listing(db, name) if sees_all or stored.network.admits(caller.namespace)]
 
 
 def _find(db: Database, caller: Caller, name: str) -> StoredNetwork:
@@ -130,7 +130,7 @@ def _view(ctx: Context, caller: Caller, stored: StoredNetwork) -> NetworkView:
         namespaces=[name for name in network.namespaces if caller.sees(name)],
         created_at_us=stored.created_at_us,
         room=allocation.room(ctx.database, network) if network.range else None,
-        warnings=_obstacles(ctx, network) if caller.is_admin else [],
+        warnings=_obstacles(ctx, network) if caller.may(Permission.SEE_NODES) else [],
     )
 
 

@@ -18,7 +18,7 @@ from fleet.services.base.declared_resources import require_declared
 
 
 def listing(db: Database, caller: Caller, limit: int, after: str) -> list[Quota]:
-    if caller.is_admin:
+    if caller.may(Permission.READ_CLUSTER):
         return quota_counters.listing(db, limit, after)
     own = quota_counters.find(db, caller.namespace)
     return [own] if own and own.namespace > after else []

@@ -8,17 +8,18 @@ from fleet.model.request import InstanceRequest, PlacementRequest, Reason
 from fleet.model.scheduling.affinity import TagMatch
 from fleet.model.scheduling.similar_tags import CHECKED_MAX, labels_named, similar_tag_warnings, tags_named
 from fleet.model.spelling import did_you_mean
-from fleet.names import SYSTEM
 from fleet.placement.fleet_columns import NodeIndex
 from fleet.services.base.context import Context
 from fleet.services.base.similar_names import similar_images, similar_nodes
 
 
-def of_refusal(ctx: Context, code: str | None, nodes: Sequence[str | None], image: str, *, is_admin: bool) -> list[str]:
-    """`nodes` and `image` are the names in the refused request. Only the admin may list the nodes."""
+def of_refusal(
+    ctx: Context, code: str | None, nodes: Sequence[str | None], image: str, *, sees_nodes: bool
+) -> list[str]:
+    """`nodes` and `image` are the names in the refused request."""
     if code == "unknown_image":
         return similar_images(ctx.database, image)
-    if code == "node_not_found" and is_admin:
+    if code == "node_not_found" and sees_nodes:
         return similar_nodes(ctx.database, *filter(None, nodes))
     return []
 
@@ -39,7 +40,7 @@ def may_misspell_tags(request: InstanceRequest) -> bool:
 
 
 def tag_warnings(ctx: Context, namespace: str, request: InstanceRequest, *, refresh: bool = False) -> tuple[str, ...]:
-    """Without `refresh`, call it after a decision on the request, which has read the tags and the nodes."""
+    """Without `refresh`, call it after a decision on the request, which has read the tags."""
     warnings = []
     named = [tag for tag in tags_named(request.placement_rules, request.affinity_spec) if not tag.matches(request.tags)]
     if named:
@@ -49,14 +50,19 @@ def tag_warnings(ctx: Context, namespace: str, request: InstanceRequest, *, refr
             warnings += similar_tag_warnings(named, in_use, "no instance has the tag")
         unused = [tag for tag in named if not tagged.is_used((tag.key, tag.value))]
         warnings += _name_warnings(ctx, namespace, unused[:CHECKED_MAX])
-    labels = labels_named(request.placement_rules)
-    if labels and (namespace == SYSTEM or ctx.configuration().show_nodes_to_tenants):
-        frame = ctx.views.peek().frame if refresh else ctx.views.last_frame()
-        are_all_used = all(frame.nodes.labelled(label.key).equal(label.value or "").any() for label in labels)
-        if not are_all_used:  # only then is it worth reading the labels of all nodes
-            of_nodes = (label for node in frame.nodes.attributes for label in node.labels.items())
-            warnings += similar_tag_warnings(labels, of_nodes, "no node has the label")
     return tuple(warnings)
+
+
+def label_warnings(ctx: Context, request: InstanceRequest, *, refresh: bool = False) -> list[str]:
+    """Only for a caller who sees the nodes. Without `refresh`, call it after a decision, which has read them."""
+    labels = labels_named(request.placement_rules)
+    if not labels:
+        return []
+    frame = ctx.views.peek().frame if refresh else ctx.views.last_frame()
+    if all(frame.nodes.labelled(label.key).equal(label.value or "").any() for label in labels):
+        return []  # only otherwise is it worth reading the labels of all nodes
+    of_nodes = (label for node in frame.nodes.attributes for label in node.labels.items())
+    return similar_tag_warnings(labels, of_nodes, "no node has the label")
 
 
 def _name_warnings(ctx: Context, namespace: str, unused: Sequence[TagMatch]) -> Iterator[str]:

@@ -105,7 +105,7 @@ def test_variables_of_a_snapshot_are_never_reset(site):
 
     delete_instance(site.context, uuid, None, by=FLEET)
     site.work()
-    again = recreate(site.context, snapshot, is_admin=True, by=FLEET).created
+    again = recreate(site.context, snapshot, may_name_addresses=True, by=FLEET).created
     assert (site.instance(again.uuid).virtual_hardware.firmware, reset_id(site, again.uuid)) == ("uefi", None)
 
 

@@ -120,7 +120,7 @@ def test_fork_copy_and_recreated_guest_keep_a_choice_against_the_default_of_thei
     named = site.create("named", snapshot="installed", virtual_hardware={"os": "windows"})
     delete_instance(site.context, uuid, None, by=FLEET)
     site.work()
-    again = recreate(site.context, snapshot, is_admin=True, by=FLEET).created
+    again = recreate(site.context, snapshot, may_name_addresses=True, by=FLEET).created
 
     for made in (fork, copy, named, again):
         assert site.instance(made.uuid).virtual_hardware.stored() == original.stored()

@@ -15,6 +15,7 @@ from fleet.ledger.records.control_plane import cluster_config
 from fleet.ledger.records.snapshots import disk_snapshots, saved_guests
 from fleet.ledger.records.snapshots.disk_snapshots import Adding
 from fleet.model.access.actor import FLEET
+from fleet.model.access.permissions import Permission
 from fleet.model.errors import Conflict, Forbidden, InvalidRequest, NameTaken
 from fleet.model.image import Firmware
 from fleet.model.instances.identity import cloud_init_id, earlier_cloud_init_id
@@ -91,8 +92,8 @@ def last_snapshot(ctx, made, **options):
     return snapshot
 
 
-def back(ctx, snapshot, *, is_admin=True, **options):
-    result = recreate(ctx, snapshot, is_admin=is_admin, by=FLEET, **options)
+def back(ctx, snapshot, *, may_name_addresses=True, **options):
+    result = recreate(ctx, snapshot, may_name_addresses=may_name_addresses, by=FLEET, **options)
     assert isinstance(result, Recreated), result
     return result
 
@@ -138,7 +139,7 @@ def test_tenant_gets_its_automatic_address_but_no_named_one(ctx):
     made = web(ctx, NAMED, networks=["prod", "dmz"])
     automatic, _ = interfaces(ctx, made)
 
-    result = back(ctx, last_snapshot(ctx, made), is_admin=False)
+    result = back(ctx, last_snapshot(ctx, made), may_name_addresses=False)
 
     first, second = interfaces(ctx, result.created)
     assert (first, second.addresses) == (automatic, ())
@@ -215,20 +216,20 @@ def test_other_interface_keeps_its_mac_address_when_a_network_is_left_out(ctx, r
     assert [(one.network, one.mac) for one in interfaces(ctx, result.created)] == [("dmz", second.mac)]
 
 
-@pytest.mark.parametrize("is_admin", [True, False])
-def test_only_the_admin_gets_floating_addresses_and_unfiltered_interfaces_back(ctx, is_admin):
+@pytest.mark.parametrize("may_name_addresses", [True, False])
+def test_only_the_admin_gets_floating_addresses_and_unfiltered_interfaces_back(ctx, may_name_addresses):
     define(ctx, **THREE, filter=True)
     define(ctx, on="dmz", name="edge", subnet="198.51.100.0/24", range="198.51.100.10-198.51.100.12", filter=True)
     made = web(ctx, networks=["prod", "edge"])
     update = InstanceUpdate(floating_addresses={"prod": ["192.0.2.99"]}, filters={"edge": False})
-    update_instance(ctx, made.uuid, None, update, by=FLEET)
+    update_instance(ctx, made.uuid, None, update, permissions=[Permission.CHOOSE_ADDRESSES], by=FLEET)
 
-    result = back(ctx, last_snapshot(ctx, made), is_admin=is_admin)
+    result = back(ctx, last_snapshot(ctx, made), may_name_addresses=may_name_addresses)
 
     prod, edge = interfaces(ctx, result.created)
-    assert (prod.floating, edge.filtered) == ((("192.0.2.99",), False) if is_admin else ((), True))
-    assert (prod.basic_filter, edge.basic_filter) == (True, not is_admin)
-    assert len(result.not_restored) == (0 if is_admin else 2)
+    assert (prod.floating, edge.filtered) == ((("192.0.2.99",), False) if may_name_addresses else ((), True))
+    assert (prod.basic_filter, edge.basic_filter) == (True, not may_name_addresses)
+    assert len(result.not_restored) == (0 if may_name_addresses else 2)
 
 
 def test_network_that_a_recreated_guest_joins_later_is_filtered(ctx):
@@ -371,7 +372,7 @@ def test_discs_return_unless_their_iso_was_removed(ctx, is_name_reused):
 
 def test_empty_drives_are_told_from_drives_that_were_not_saved(ctx):
     snapshot = last_snapshot(ctx, web(ctx, virtual_hardware={"drives": True}))
-    assert prepared(ctx, snapshot, name=None, is_admin=True, by=FLEET).not_restored == []
+    assert prepared(ctx, snapshot, name=None, may_name_addresses=True, by=FLEET).not_restored == []
 
     saved = saved_guests.get(ctx.database, snapshot.uuid)
     older = replace(saved, request=without_fields(saved.request, {"cdroms"}))
@@ -410,7 +411,7 @@ def test_only_in_a_trial_a_guest_stays_on_its_kind_of_node(db, other_labels, lab
     register(db, "b", backend="simulated", labels=other_labels)
     snapshot = replace(last_snapshot(ctx, made), operation_uuid=made.operation_id)
 
-    recreation = prepared(ctx, snapshot, name=None, is_admin=True, by=FLEET)
+    recreation = prepared(ctx, snapshot, name=None, may_name_addresses=True, by=FLEET)
 
     assert recreation.new.instance.request.placement.labels == labels
 
@@ -423,7 +424,7 @@ def test_smbios_uuid_returns_with_its_machine_and_reaches_no_copy(ctx):
     snapshot = last_snapshot(ctx, first)
 
     copy = stored(ctx, created(ctx, {"snapshot": snapshot.uuid}, name="copy", disk_gb=1))
-    returned = stored(ctx, back(ctx, snapshot, is_admin=False).created)
+    returned = stored(ctx, back(ctx, snapshot, may_name_addresses=False).created)
 
     assert (forked.virtual_hardware.serial, forked.virtual_hardware.smbios_uuid) == ("42", "")
     assert (copy.virtual_hardware.serial, copy.virtual_hardware.smbios_uuid) == ("42", "")

@@ -64,7 +64,7 @@ def test_fork_and_recreate_keep_the_board(site, specs, monkeypatch, version, has
     site.work()
     delete_instance(site.context, uuid, None, by=FLEET)
     site.work()
-    recreate(site.context, snapshot, is_admin=True, by=FLEET)
+    recreate(site.context, snapshot, may_name_addresses=True, by=FLEET)
     site.work()
     running(site, name="copy", snapshot=snapshot.uuid)
 

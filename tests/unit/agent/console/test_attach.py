@@ -21,7 +21,7 @@ def test_hung_guests_leave_threads_for_other_questions():
         raise HypervisorError(Fault.TIMED_OUT, "libvirt did not answer")
 
     def open_session(number):
-        question = {"session": "s", "node_id": 1, "namespace": f"tenant-{number}", "is_admin": True}
+        question = {"session": "s", "node_id": 1, "namespace": f"tenant-{number}", "may_exceed": True}
         return consoles.attach({KINDS[number % len(KINDS)]: f"guest-{number}", **question})
 
     waiting = SimpleQueue()

@@ -3,7 +3,7 @@
 It is no operation: the ledger commits it at once, and `agent/changes/update.py` follows.
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -15,6 +15,7 @@ from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.snapshots import unsaved_guests
 from fleet.ledger.updates import UpdateResult
 from fleet.model.access.actor import Actor
+from fleet.model.access.permissions import Permission
 from fleet.model.errors import Conflict, ConstraintsBroken, Forbidden, NodeNotFound
 from fleet.model.guest_devices import GuestFirmware
 from fleet.model.instances.update import PLACEMENT_FIELDS, VIRTUAL_HARDWARE_FIELDS, InstanceUpdate
@@ -64,22 +65,31 @@ class Updated:
 
 
 def update_instance(
-    ctx: Context, uuid: str, namespace: str | None, wanted: InstanceUpdate, *, may_waive: bool = False, by: Actor
+    ctx: Context,
+    uuid: str,
+    namespace: str | None,
+    wanted: InstanceUpdate,
+    *,
+    permissions: Collection[Permission] = (),
+    by: Actor,
 ) -> Updated | Refusal:
     """Raises ConstraintsBroken unless the update is forced. A refusal means that its nodes stayed locked.
 
-    `may_waive`: the caller holds and lifts the admin's protection, and may go below the cluster's snapshot policy.
+    `permissions` are the caller's. Only those of options count here.
     """
     db = ctx.database
     instance = own_instance(db, uuid, namespace)
-    _require_allowed(instance, wanted, is_admin=namespace is None)
+    _require_allowed(instance, wanted, permissions)
+    may_waive = Permission.WAIVE_SAFEGUARDS in permissions
     if wanted.fixed_addresses:
         address_list.complete(db)
     if wanted.snapshot_every_seconds:
         require_accepted(OperationKind.SNAPSHOT, Situation(db, instance), When.EVER)
     pin = wanted.placement.node
     if pin and pin != instance.pin and node_registry.get(db, pin) is None:
-        nearest = misspellings.of_refusal(ctx, NodeNotFound.code, [pin], "", is_admin=namespace is None)
+        nearest = misspellings.of_refusal(
+            ctx, NodeNotFound.code, [pin], "", sees_nodes=Permission.SEE_NODES in permissions
+        )
         raise NodeNotFound(f"no node is called {pin}", node=pin, nearest=nearest)
     _require_suitable_guest(instance, wanted)
     if loading.read(db).was_loaded:  # the update must not hide a newer record before the reconciler has seen the load
@@ -112,8 +122,7 @@ def update_instance(
     if not RESTART_FIELDS.isdisjoint(result.changed):
         warnings += survival_proof.warnings_of_update(ctx, result.before, result.after)
     if not wanted.model_fields_set.isdisjoint({"placement_rules", "affinity"}):
-        request = parse_stored_request(result.after.request)
-        warnings += misspellings.tag_warnings(ctx, instance.namespace, request, refresh=True)
+        warnings += _spelling_warnings(ctx, result.after, permissions)
     if wanted.restart is RestartPolicy.ON_FAILURE and instance.lacks_panic_device:
         warnings.append(NO_PANIC_DEVICE)
     if "networks" in result.changed or "fixed_addresses" in result.changed:
@@ -132,15 +141,24 @@ def update_instance(
     return Updated(result.after, result.changed, warnings)
 
 
-def _require_allowed(instance: InstanceView, wanted: InstanceUpdate, *, is_admin: bool) -> None:
+def _spelling_warnings(ctx: Context, instance: InstanceView, permissions: Collection[Permission]) -> list[str]:
+    request = parse_stored_request(instance.request)
+    warnings = list(misspellings.tag_warnings(ctx, instance.namespace, request, refresh=True))
+    if Permission.SEE_NODES in permissions or ctx.configuration().show_nodes_to_tenants:
+        warnings += misspellings.label_warnings(ctx, request, refresh=True)
+    return warnings
+
+
+def _require_allowed(instance: InstanceView, wanted: InstanceUpdate, permissions: Collection[Permission]) -> None:
     if not wanted.model_fields_set.isdisjoint(LIMIT_FIELDS):
-        if not is_admin:
+        if Permission.EXCEED_LIMITS not in permissions:
             raise Forbidden("only the admin can change the rate limits of an instance")
         require_machine(instance)
-    if wanted.is_for_admin and not is_admin:
+    may_name = Permission.CHOOSE_ADDRESSES in permissions
+    if wanted.is_for_admin and not may_name:
         raise Forbidden("only the admin can name addresses, or change a filter")
     smbios_uuid = instance.virtual_hardware.smbios_uuid
-    if wanted.virtual_hardware.changes.get("smbios_uuid", smbios_uuid) != smbios_uuid and not is_admin:
+    if wanted.virtual_hardware.changes.get("smbios_uuid", smbios_uuid) != smbios_uuid and not may_name:
         raise Forbidden("only the admin can change an SMBIOS UUID")
     if wanted.names_interfaces:
         require_machine(instance)

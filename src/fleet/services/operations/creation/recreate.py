@@ -52,7 +52,7 @@ def recreate(
     snapshot: DiskSnapshot,
     *,
     name: str | None = None,
-    is_admin: bool,
+    may_name_addresses: bool,
     retry_key: RetryKey | None = None,
     by: Actor,
 ) -> Recreated | Refusal:
@@ -62,7 +62,10 @@ def recreate(
         for _ in range(TRIES_MAX):
             try:
                 return _place(
-                    ctx, snapshot, prepared(ctx, snapshot, name=name, is_admin=is_admin, keyed=keyed, by=by), by
+                    ctx,
+                    snapshot,
+                    prepared(ctx, snapshot, name=name, may_name_addresses=may_name_addresses, keyed=keyed, by=by),
+                    by,
                 )
             except AddressTaken:  # just now, so the next round does without it; the error names a foreign instance
                 continue
@@ -72,7 +75,13 @@ def recreate(
 
 
 def prepared(
-    ctx: Context, snapshot: DiskSnapshot, *, name: str | None, is_admin: bool, keyed: Keyed | None = None, by: Actor
+    ctx: Context,
+    snapshot: DiskSnapshot,
+    *,
+    name: str | None,
+    may_name_addresses: bool,
+    keyed: Keyed | None = None,
+    by: Actor,
 ) -> Recreation:
     """Return the new instance before its placement, or raise what no node can change. Nothing is reserved."""
     db = ctx.database
@@ -90,7 +99,7 @@ def prepared(
     identities.require_complete_ledger(db)
     identities.require_free(db, request.identity.uuid, snapshot.instance_uuid)
 
-    networks = RecreatedNetworks(ctx=ctx, namespace=namespace, is_admin=is_admin)
+    networks = RecreatedNetworks(ctx=ctx, namespace=namespace, may_name_addresses=may_name_addresses)
     request = networks.applied_to(request)
     not_restored += networks.not_restored
     lowered = lowered_limits(request, ctx.namespace_limits.ceilings(namespace))

@@ -31,7 +31,7 @@ from fleet.services.operations.creation import joining
 class RecreatedNetworks:
     ctx: Context
     namespace: str
-    is_admin: bool
+    may_name_addresses: bool
     not_restored: list[str] = field(default_factory=list)
 
     def applied_to(self, saved: PlacementRequest) -> PlacementRequest:
@@ -66,7 +66,7 @@ class RecreatedNetworks:
         return request.model_copy(update={"identity": identity, "basic_filters": self._basic_filters(saved, request)})
 
     def _basic_filters(self, saved: PlacementRequest, request: PlacementRequest) -> list[int]:
-        if self.is_admin and bool(saved.networks) == bool(request.networks):
+        if self.may_name_addresses and bool(saved.networks) == bool(request.networks):
             slots = {slot_of(request, name) for name in request.networks or [""]}
             return sorted(slots.intersection(saved.basic_filters))
         return joining.basic_filter_slots(self.ctx, self.namespace, request)
@@ -99,7 +99,7 @@ class RecreatedNetworks:
 
     def _named(self, name: str, named: FixedAddresses) -> FixedAddresses:
         db = self.ctx.database
-        if named != FixedAddresses() and not self.is_admin:
+        if named != FixedAddresses() and not self.may_name_addresses:
             listed = ", ".join(filter(None, [*named.addresses, named.mac])) or "the DNS settings"
             self.not_restored.append(f"{listed} on network {name}: only the admin can name addresses")
             return FixedAddresses()
@@ -142,7 +142,7 @@ class RecreatedNetworks:
         if filtered and not (versions or has_range):
             self.not_restored.append(f"the filter on network {name}: without an address, nothing would pass")
             filtered = False
-        elif must_filter and not filtered and not self.is_admin:
+        elif must_filter and not filtered and not self.may_name_addresses:
             self.not_restored.append(f"the unfiltered interface on network {name}: only the admin can allow that")
             filtered = True
         return InterfaceSettings.model_construct(
@@ -167,7 +167,7 @@ class RecreatedNetworks:
 
     def _may_float(self, name: str, address: str) -> bool:
         record = self._record(name)
-        if not self.is_admin:
+        if not self.may_name_addresses:
             reason = "only the admin can name addresses"
         elif record is not None and record.hands_out(address):
             reason = "it is in the network's range now"

@@ -11,6 +11,7 @@ from fleet.ledger.nodes import node_registry
 from fleet.ledger.records import events
 from fleet.ledger.records.instances import InstanceView
 from fleet.model.access.actor import Actor
+from fleet.model.access.permissions import Permission
 from fleet.model.console.display import PROBLEMS, NoScreen
 from fleet.model.console.screen_limits import OPEN_SCREEN_SECONDS
 from fleet.model.errors import Conflict, DatabaseUnavailable, QueueUnavailable, RateLimited
@@ -68,7 +69,7 @@ def attach(
         "session": session,
         "node_id": node_id,
         "namespace": caller.namespace,
-        "is_admin": caller.is_admin,
+        "may_exceed": caller.may(Permission.EXCEED_LIMITS),
         **details,
     }
     state = str(instance.state)
