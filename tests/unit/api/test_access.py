@@ -65,10 +65,11 @@ def admin(tmp_path_factory: pytest.TempPathFactory) -> Iterator[As]:
 @pytest.fixture(scope="module")
 def tokens(admin: As) -> Tokens:
     admin.post("/auth/namespaces", {"name": "shop"}).raise_for_status()
-    admin.post("/nodes", {"name": "n1", "backend": "simulated", "labels": {"rack": "north"}}).raise_for_status()
+    for node in ("n1", "usable"):  # the calls of n1 name no release, so it takes no instance afterwards
+        admin.post("/nodes", {"name": node, "backend": "simulated", "labels": {"rack": "north"}}).raise_for_status()
     admin.put("/admin/config/NODE_METRICS_MAX_AGE_SECONDS", {"value": 900}).raise_for_status()
     admin.put("/admin/config/SHOW_NODES_TO_TENANTS", {"value": False}).raise_for_status()
-    admin.put("/nodes/n1/metrics", {"metrics": METRICS}).raise_for_status()
+    admin.put("/nodes/usable/metrics", {"metrics": METRICS}).raise_for_status()
     found = {"node": admin.post("/nodes/n1/token", {}).json()["token"], "stranger": ""}
     for caller in in_both(*RIGHTS):
         namespace, name = caller.split("/")
@@ -176,8 +177,9 @@ def test_only_who_sees_nodes_learns_their_labels(
     request = {"cpus": 1, "memory_mb": 64, "placement_rules": [rule]}
     body = request if path.endswith("explain") else {"instance": request, "count": 2, "dry_run": True}
 
-    answer = admin.client.post(path, headers=tokens[caller], json=body).raise_for_status()
+    answer = admin.client.post(path, headers=tokens[caller], json=body)
 
+    assert answer.status_code == 200, answer.text
     assert ("rack=north" in answer.text) == is_told
 
 
