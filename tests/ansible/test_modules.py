@@ -302,6 +302,8 @@ def test_secrets_reach_their_file_and_no_output(controller, plane):
     key = partial(task, "key", namespace="shop", name="ci", dest=str(home / "first.key"))
     lost = partial(key, dest=str(home / "second.key"))
     as_tenant = {"FLEET_NAMESPACE": "shop", "FLEET_KEY_FILE": str(home / "second.key")}
+    as_temporary = as_tenant | {"FLEET_KEY_FILE": str(home / "third.key")}
+    made = partial(key, name="made", role="operator", tag="role=web", dest=str(home / "fourth.key"))
     played = controller.play(
         {
             "changed: check before the namespace exists": key(check=True),
@@ -317,7 +319,12 @@ def test_secrets_reach_their_file_and_no_output(controller, plane):
             "failed: former secret": key(),
             "failed: tenant": task("namespace", name="other", api_key="") | {"environment": as_tenant},
             "changed: another key": key(name="temporary", dest=str(home / "third.key")),
-            "changed: revoke": key(name="temporary", state="absent"),
+            "changed: its key": made(api_key="") | {"environment": as_temporary},
+            "ok: same rights": made(tag=" role = web"),
+            "failed: other role": made(role="viewer"),
+            "failed: no tag": made(tag=None),
+            "failed: empty tag": made(name="unlimited", tag="", dest=str(home / "fifth.key")),
+            "changed: revoke": key(name="temporary", state="absent", with_descendants=True),
         },
         "-vvvv",
         module_defaults={"group/fleet.cloud.all": {"api_key": "{{ vaulted }}"}},
@@ -326,6 +333,7 @@ def test_secrets_reach_their_file_and_no_output(controller, plane):
 
     assert_outcomes(played)
     assert played["failed: tenant"]["problem"]["code"] == "forbidden"
+    assert [made_key["name"] for made_key in played["changed: revoke"]["descendants"]] == ["made"]
     assert (home / "notes").read_text() == "not a key\n"
     assert (home / "second.key").stat().st_mode & 0o777 == 0o600
     first, second, revoked = ((home / f"{name}.key").read_text().strip() for name in ("first", "second", "third"))

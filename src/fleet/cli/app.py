@@ -39,7 +39,7 @@ COMMANDS: Final = {
     "storage": ("cli.commands.storage:app", "Find and purge leftover disks and files (admin only)."),
     "node": ("cli.commands.node:app", "Register, inspect and cordon nodes (alias: host)."),
     "namespace": ("cli.commands.namespace:app", "Manage namespaces, which own instances. `system` is the admin."),
-    "key": ("cli.commands.namespace:keys", "Manage the API keys of a namespace."),
+    "key": ("cli.commands.key:app", "Manage the API keys of a namespace."),
     "quota": ("cli.commands.quota:app", "Limit what a namespace may use, without reserving it."),
     "claim": ("cli.commands.claim:app", "Reserve cluster capacity for a namespace (admin only)."),
     "operation": ("cli.commands.operation:app", "Inspect, retry and cancel operations on nodes."),

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import Any, TypedDict, Unpack
 
 from fleet.client.events import EventSearch, events_of
-from fleet.client.records import Ceilings, Claim, Event, Key, Namespace, NewKey
+from fleet.client.records import Ceilings, Claim, Descendants, Event, Key, Namespace, NewKey
 from fleet.client.routes import expecting, segment, without_none
 from fleet.client.session import Session
 
@@ -71,18 +71,37 @@ class Keys:
         self._session = session
 
     def create(
-        self, namespace: str, name: str, *, expires_in_seconds: int | None = None, read_only: bool = False
+        self,
+        namespace: str,
+        name: str,
+        *,
+        role: str | None = None,
+        tag: str | None = None,
+        expires_in_seconds: int | None = None,
+        read_only: bool = False,
     ) -> NewKey:
-        """Only this result has the secret, in `key`."""
-        body = without_none(name=name, expires_in_seconds=expires_in_seconds, read_only=read_only or None)
+        """Only this result has the secret, in `key`. The role is `owner` by default, and `viewer` with `read_only`."""
+        rights = without_none(role=role, tag=tag, read_only=read_only or None)
+        body = without_none(name=name, expires_in_seconds=expires_in_seconds) | rights
         return NewKey.of(self._session.request("POST", f"{_path(namespace)}/keys", body))
 
     def rotate(self, namespace: str, name: str, **options: Unpack[RotateOptions]) -> NewKey:
         """Give a key a new secret. The old one ends after `grace_seconds`."""
         return NewKey.of(self._session.request("POST", f"{_path(namespace)}/keys/{segment(name)}/rotate", options))
 
-    def delete(self, namespace: str, name: str, *, expected: dict[str, Any] | None = None) -> None:
-        self._session.request("DELETE", f"{_path(namespace)}/keys/{segment(name)}", expecting(expected))
+    def delete(
+        self,
+        namespace: str,
+        name: str,
+        *,
+        with_descendants: bool = False,
+        dry_run: bool = False,
+        expected: dict[str, Any] | None = None,
+    ) -> Descendants:
+        """Return what the key has made. `with_descendants` deletes those keys too. A dry run has only `warnings`."""
+        path = f"{_path(namespace)}/keys/{segment(name)}"
+        query = {"report": True, "with_descendants": with_descendants, "dry_run": dry_run}
+        return Descendants.of(self._session.request("DELETE", path, expecting(expected), query=query))
 
     def list(self, namespace: str) -> list[Key]:
         return [Key.of(document) for document in self._session.iterate(f"{_path(namespace)}/keys")]

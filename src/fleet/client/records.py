@@ -561,7 +561,11 @@ class Key(Record):
     namespace: str
     name: str
     state: str
+    role: str
+    tag: str | None
     read_only: bool
+    made_by: str | None
+    maker_deleted: bool
     created_at: datetime
     expires_at: datetime | None
     former_ends_at: datetime | None
@@ -570,6 +574,24 @@ class Key(Record):
 @dataclass(frozen=True, kw_only=True)
 class NewKey(Key):
     key: str = field(repr=False)
+    warnings: list[str]
+
+
+@dataclass(frozen=True, kw_only=True)
+class MadeKey(Record):
+    namespace: str
+    name: str
+    made_by: str | None
+    former_only: bool
+
+
+@dataclass(frozen=True, kw_only=True)
+class Descendants(Record):
+    """The keys that a key or a person has made, and the nodes whose tokens it has made."""
+
+    descendants: list[MadeKey]
+    nodes: list[str]
+    warnings: list[str]
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -16,6 +16,12 @@ def _condition_muted(payload: Payload) -> str:
     return fill("The condition[ {condition}] was muted[ for {seconds:duration}]", payload)
 
 
+def _key_created(payload: Payload) -> str:
+    kind = "read-only key" if payload.get("read_only") and "role" not in payload else "key"
+    rights = "[ with the role {role}][ for the tag {tag}]"
+    return fill(f"The {kind}[ {{key}}] was created{rights}[, and lasts {{lifetime_seconds:duration}}]", payload)
+
+
 def _key_rotated(payload: Payload) -> str:
     template = "The key[ {key}] got a new secret[; the former one works for another {grace:duration}]"
     return fill(template, payload, grace=payload.get("grace_seconds") or None)
@@ -50,14 +56,11 @@ SENTENCES: Final[Mapping[str, Sentence]] = {
     "namespace quota removed": "The quota was removed",
     "snapshot policy set": either("before", "The snapshot policy was changed", "The snapshot policy was set"),
     "snapshot policy removed": "The snapshot policy was removed",
-    "key created": either(
-        "read_only",
-        "The read-only key[ {key}] was created[, and lasts {lifetime_seconds:duration}]",
-        "The key[ {key}] was created[, and lasts {lifetime_seconds:duration}]",
-    ),
+    "key created": _key_created,
     "key rotated": _key_rotated,
     "key replaced": "The key[ {key}] was replaced",
-    "key deleted": "The key[ {key}] was deleted",
+    "key deleted": "The key[ {key}] was deleted[ as a descendant of {ancestor}]",
+    "former secret ended": "The former secret of the key[ {key}] was ended[ as a descendant of {ancestor}]",
     "expired key removed": "The expired key[ {key}] was removed",
     "too many failed authentications": with_phrase(
         "{phrase|Sign-ins} are held back after[ {failures}] failed attempts[ within {window_seconds:duration}]",

@@ -186,4 +186,9 @@ def test_namespace_with_keys_and_a_claim(client, plane):
         client.keys.rotate("ci", "viewer")
         with pytest.raises(Unauthenticated, match="login failed"):
             viewer.instances.list()
+    with Client(plane.url, "ci", client.keys.create("ci", "ann").key) as ann:
+        made = ann.keys.create("ci", "job", role="operator", tag="web")
+    assert (made.role, made.tag, made.made_by, len(made.warnings)) == ("operator", "web", "ci/ann", 1)
+    assert "ci/job" in client.keys.delete("ci", "ann", dry_run=True).warnings[0]
+    assert [key.name for key in client.keys.delete("ci", "ann", with_descendants=True).descendants] == ["job"]
     client.namespaces.delete("ci")

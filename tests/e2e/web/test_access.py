@@ -48,17 +48,20 @@ def test_admin_creates_a_namespace_and_a_key_and_deletes_both(
     page.activate("Create key")
     page.fill("Name", "wall")
     page.fill("Expires in", "90d")
-    page.toggle("Read-only")
+    page.fill("Tag", "role=web")
+    page.sees("An owner cannot be limited to a tag")
+    page.choose("Role", "viewer")
+    page.sees("has the tag 'role=web'")
     page.activate("Create")
     page.activate("Copy")
     page.sees("Copied.")
     key = page.run("navigator.clipboard.readText()")
     assert page.texts(".secret code") == [key]
     page.press("Escape")
-    page.sees("read-only")
+    page.sees("viewer for the tag role=web")
     page.wait_for(f"!document.body.textContent.includes('{key}')")
     (stored,) = admin.get(f"/auth/namespaces/{namespace}/keys").json()["items"]
-    assert stored["read_only"]
+    assert (stored["role"], stored["tag"]) == ("viewer", "role=web")
     assert stored["expires_at"]
 
     with As.login(served.url, namespace, key) as wall:
@@ -105,6 +108,27 @@ def test_key_is_shown_although_its_dialog_was_closed_and_is_copied_without_https
     page.sees("Copied.")
     page.run("delete navigator.clipboard")
     assert page.run("navigator.clipboard.readText()").startswith("late.")
+
+
+def test_delete_of_a_key_names_its_descendants_and_can_delete_them(
+    served: Served, admin: As, page: Page, new_name: Names
+) -> None:
+    namespace = sign_in_to_new_namespace(admin, page, new_name)
+    keys = f"/auth/namespaces/{namespace}/keys"
+    with As.login(served.url, namespace, admin.post(keys, {"name": "ann"}).json()["key"]) as ann:
+        ann.post(keys, {"name": "job"}).raise_for_status()
+    page.visit("namespaces")
+    page.sees(f"by {namespace}/ann")
+
+    page.run("$('[aria-label=Keys] td button').focus()")
+    page.press("Enter")
+    page.sees(f"{namespace}/job, made by {namespace}/ann, keeps working")
+    page.toggle("With its descendants")
+    page.sees("ends too")
+    page.activate("Delete")
+
+    page.sees("The key is deleted.")
+    assert [key["name"] for key in admin.get(keys).json()["items"]] == ["web"]
 
 
 def test_tenant_sees_only_its_namespace_and_is_warned_of_deleting_its_own_key(

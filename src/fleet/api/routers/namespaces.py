@@ -3,26 +3,27 @@
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext
 from functools import partial
-from typing import Annotated, Final, Literal
+from typing import Annotated, Any, Final, Literal
 
 from anyio import CapacityLimiter, sleep
 from anyio.to_thread import run_sync
-from fastapi import Depends, Request
-from pydantic import Field
+from fastapi import Depends, Query, Request
+from pydantic import Field, ValidationInfo, field_validator, model_validator
 from starlette.responses import Response
 
 from fleet.api.access import needs
 from fleet.api.dependencies import AuthenticatorDep, CallerDep, ContextDep, RetryKeyDep, client_address
+from fleet.api.descendants_answer import DescendantsAnswer, WithDescendants
 from fleet.api.dry_run import takes_dry_run
 from fleet.api.expected_body import NOTHING_EXPECTED, ExpectedBody
 from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors
 from fleet.api.routers.events import EventAnswer, EventQuery
 from fleet.api.routing import make_router
-from fleet.api.schemas import NO_STORE, Lifetime, ResponseModel, Timestamp, source
+from fleet.api.schemas import NO_STORE, Lifetime, ResponseModel, Timestamp, json_response, source
 from fleet.model.access.permissions import Permission
-from fleet.model.access.rights import Rights, Role
-from fleet.model.access.rights_body import RoleName
+from fleet.model.access.rights import Role
+from fleet.model.access.rights_body import RightsBody, RoleName
 from fleet.model.body_problems import StrictModel
 from fleet.model.capacity.resources import Amounts
 from fleet.model.errors import NotFound
@@ -31,6 +32,7 @@ from fleet.release import RELEASE
 from fleet.services.access import claims, namespaces
 from fleet.services.access.authentication import REVOCATION_SECONDS, Authenticator
 from fleet.services.access.key_ring import KeyRing
+from fleet.services.access.unused_tags import tag_warnings
 
 router = make_router("namespaces", "/auth")
 GRACE_SECONDS_MAX: Final = 30 * 86_400
@@ -46,12 +48,25 @@ class NamespaceBody(StrictModel):
     name: Name
 
 
-class KeyBody(StrictModel):
+class KeyBody(RightsBody):
     name: Name
-    expires_in_seconds: Lifetime | None = None
-    read_only: bool = Field(False, description="It changes nothing, and reads no user data, consoles or disks")
     role: RoleName = Role.OWNER
-    tag: str | None = None
+    expires_in_seconds: Lifetime | None = None
+    read_only: bool | None = Field(None, description="true is the same as the role `viewer`")
+
+    @model_validator(mode="before")
+    @classmethod
+    def _read_only_is_viewer(cls, body: Any) -> Any:
+        is_read_only = isinstance(body, dict) and body.get("read_only") is True
+        return {"role": Role.VIEWER, **body} if is_read_only else body
+
+    @field_validator("read_only")
+    @classmethod
+    def _agree_with_role(cls, read_only: bool | None, checked: ValidationInfo) -> bool | None:  # noqa: FBT001 - by pydantic
+        role = checked.data.get("role")
+        if role is not None and read_only not in {None, role is Role.VIEWER}:
+            raise ValueError(f"contradicts the role {role}; give only the role")
+        return read_only
 
 
 class RotateBody(StrictModel):
@@ -90,11 +105,16 @@ class KeyAnswer(ResponseModel):
     expires_at: Timestamp | None
     state: Literal["active", "expired", "suspended"] = Field(description="`suspended`: by a restore of the database")
     former_ends_at: Timestamp | None = Field(description="when the secret before the last rotation expires")
-    read_only: bool
+    role: Role
+    tag: str | None = Field(description="`KEY` or `KEY=VALUE`: only the guests with this tag exist for the key")
+    read_only: bool = Field(description="Whether its role is `viewer`")
+    made_by: str | None = Field(description="who has created it, or last rotated it; null if that is not known")
+    maker_deleted: bool = Field(description="Whether that key exists no more; another may have its name")
 
 
 class NewKeyAnswer(KeyAnswer):
     key: str
+    warnings: list[str] = Field(default_factory=list)
 
 
 async def _key_ring(
@@ -192,9 +212,9 @@ def list_keys(keys: KeyRingDep, paging: PagingQuery) -> Page[KeyAnswer]:
 @takes_dry_run
 def create_key(keys: KeyRingDep, body: KeyBody, retry_key: RetryKeyDep) -> NewKeyAnswer:
     """Create a key. Only this response contains its secret. It expires no later than the caller's key."""
-    rights = Rights.parse(Role.VIEWER if body.read_only else body.role, body.tag)
-    view, key = keys.create(body.name, body.expires_in_seconds, retry_key, rights=rights)
-    return NewKeyAnswer.of(view, key=key)
+    warnings = tag_warnings(keys.db, keys.namespace, body.rights.tag)  # first: nothing may fail once the key exists
+    view, key = keys.create(body.name, body.expires_in_seconds, retry_key, rights=body.rights)
+    return NewKeyAnswer.of(view, key=key, warnings=warnings)
 
 
 @router.delete(
@@ -202,19 +222,28 @@ def create_key(keys: KeyRingDep, body: KeyBody, retry_key: RetryKeyDep) -> NewKe
     operation_id="key_delete",
     status_code=204,
     response_class=Response,
-    responses=errors(404, 409),
+    responses={200: {"model": DescendantsAnswer, "description": "With `report`"}, **errors(404, 409)},
 )
 @needs(Permission.MANAGE_KEYS)
 @takes_dry_run
 async def delete_key(
-    auth: AuthenticatorDep, keys: KeyRingDep, name: Name, body: ExpectedBody = NOTHING_EXPECTED
-) -> None:
+    auth: AuthenticatorDep,
+    keys: KeyRingDep,
+    name: Name,
+    body: ExpectedBody = NOTHING_EXPECTED,
+    *,
+    with_descendants: WithDescendants = False,
+    report: Annotated[bool, Query(description="Answer 200, with the keys and node tokens that it has made")] = False,
+) -> Response:
     """Delete a key. After the response, no process accepts the key or its tokens.
 
-    `expected` may have its `created_at`, which a rotation renews.
+    `expected` may have its `created_at`, which a rotation renews. The warnings of a dry run name what the key has made.
     """
     async with nullcontext() if keys.db.is_dry_run else revoking(auth):
-        await run_sync(keys.delete, name, body.expected)
+        made = await run_sync(partial(keys.delete, name, body.expected, with_descendants=with_descendants))
+    if not (report or keys.db.is_dry_run):
+        return Response(status_code=204)
+    return json_response(DescendantsAnswer.of_found(made, with_descendants=with_descendants).model_dump())
 
 
 @router.post(

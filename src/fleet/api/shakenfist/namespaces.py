@@ -18,6 +18,8 @@ from fleet.api.shakenfist import PREFIX
 from fleet.api.shakenfist.lists import ITEMS_MAX, PAGE, in_pages, too_long, whole_list
 from fleet.ledger.records.access.namespaces import NamespaceView
 from fleet.model.access.permissions import Permission
+from fleet.model.access.rights import Role
+from fleet.model.access.rights_body import RightsBody, RoleName
 from fleet.model.body_problems import StrictModel
 from fleet.model.request import Name
 from fleet.names import SYSTEM
@@ -34,6 +36,10 @@ class NamespaceBody(StrictModel):
 class KeyBody(StrictModel):
     key_name: Name
     key: str = Field(repr=False)
+
+
+class NewKeyBody(KeyBody, RightsBody):
+    role: RoleName = Role.OWNER
 
 
 def _document(namespace: NamespaceView) -> dict[str, Any]:
@@ -98,9 +104,9 @@ def list_keys(keys: KeyRingDep) -> Response:
 
 @router.post("/namespaces/{namespace}/keys")
 @needs(Permission.MANAGE_KEYS)
-def add_key(keys: KeyRingDep, body: KeyBody) -> Response:
+def add_key(keys: KeyRingDep, body: NewKeyBody) -> Response:
     """It takes no `Idempotency-Key`, because that stores a fast hash of the body."""
-    keys.create_chosen(body.key_name, body.key)
+    keys.create_chosen(body.key_name, body.key, rights=body.rights)
     return json_response(body.key_name)
 
 

@@ -1,32 +1,25 @@
-"""`fleet namespace` and `fleet key`."""
+"""`fleet namespace`."""
 
 import contextlib
 from contextlib import suppress
 from typing import Annotated
 
-from typer import Argument, Option
+from typer import Argument
 
 from fleet.cli.capacity.quota_text import print_quota
 from fleet.cli.capacity.resource_option import resource_limits_of
 from fleet.cli.instances.rate_options import RateOptions
 from fleet.cli.monitoring.event_text import EventOptions, show_events
-from fleet.cli.parsing.durations import duration_option
 from fleet.cli.parsing.flags import CommandGroup
 from fleet.cli.printing.output import warn
-from fleet.cli.printing.secret_text import Bare, print_secret
 from fleet.cli.printing.sorting import SortOptions
 from fleet.cli.session import CliContext
 from fleet.client import ApiError, NotFound
-from fleet.client.routes import segment, without_none
+from fleet.client.routes import segment
 from fleet.model.capacity.resources import CLUSTER_DIMENSIONS
 
 app = CommandGroup()
-keys = CommandGroup()
 Namespace = Annotated[str, Argument(help="The namespace")]
-KeyName = Annotated[str, Argument(help="The key's name")]
-ExpiresIn = Annotated[int | None, duration_option("The key's lifetime from now, such as 90d")]
-Grace = Annotated[int | None, duration_option("How long the old secret stays valid; default: not at all")]
-ReadOnly = Annotated[bool, Option("--read-only", help="It changes nothing, and reads no user data, consoles or disks")]
 
 
 def namespace_path(name: str) -> str:
@@ -112,47 +105,3 @@ def delete(cli: CliContext, name: Namespace) -> None:
 def events(cli: CliContext, name: Namespace, options: EventOptions) -> None:
     """Show the last 1000 events of a namespace."""
     show_events(cli, namespace_path(name), options)
-
-
-@keys.command("list")
-def list_keys(cli: CliContext, namespace: Namespace, order: SortOptions) -> None:
-    """List a namespace's keys without their secrets. Expired keys are removed after a week."""
-    columns = ("name", "state", "created_at", "expires_at", "former_ends_at", "read_only")
-    found = cli.api.get_all(f"{namespace_path(namespace)}/keys")
-    cli.output.listing(order.ordered(cli.output, found, ["name"]), columns, title="keys")
-
-
-@keys.command("create")
-def create_key(
-    cli: CliContext,
-    namespace: Namespace,
-    name: KeyName,
-    expires_in: ExpiresIn = None,
-    read_only: ReadOnly = False,
-    bare: Bare = False,
-) -> None:
-    """Create a key. Its secret is shown only once."""
-    body = without_none(name=name, expires_in_seconds=expires_in, read_only=read_only)
-    print_secret(cli.output, cli.api.request("POST", f"{namespace_path(namespace)}/keys", body), "key", bare=bare)
-
-
-@keys.command()
-def rotate(
-    cli: CliContext,
-    namespace: Namespace,
-    name: KeyName,
-    grace: Grace = None,
-    expires_in: ExpiresIn = None,
-    bare: Bare = False,
-) -> None:
-    """Give a key a new secret, shown only once. Its lifetime restarts, or becomes --expires-in."""
-    body = without_none(grace_seconds=grace, expires_in_seconds=expires_in)
-    rotated = cli.api.request("POST", f"{namespace_path(namespace)}/keys/{segment(name)}/rotate", body)
-    print_secret(cli.output, rotated, "key", bare=bare)
-
-
-@keys.command("delete")
-def delete_key(cli: CliContext, namespace: Namespace, name: KeyName) -> None:
-    """Delete a key. The key and its tokens are invalid everywhere when the command returns."""
-    cli.api.request("DELETE", f"{namespace_path(namespace)}/keys/{segment(name)}")
-    cli.output.text(f"key {name} of {namespace} is deleted")

@@ -3,7 +3,6 @@
 from dataclasses import dataclass
 
 from fleet.model.input_errors import first_few
-from fleet.names import qualified
 
 NODES_SHOWN_MAX = 20
 
@@ -16,7 +15,7 @@ class MadeKey:
     former_only: bool = False  # another has rotated the key since, and the former secret is in its grace period
 
     def __str__(self) -> str:
-        key = f"the key {qualified(self.namespace, self.name)}"
+        key = f"the key {self.namespace}/{self.name}"
         return f"the former secret of {key}" if self.former_only else key
 
 

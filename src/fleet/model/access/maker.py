@@ -13,4 +13,9 @@ class UsedSecret(NamedTuple):
     created_at_us: int
 
 
-Maker = UsedSecret | Person
+class UsedGrant(NamedTuple):
+    person: Person
+    grant_id: str
+
+
+Maker = UsedSecret | UsedGrant

@@ -307,6 +307,7 @@ class Authenticator:
             caller = Caller(
                 namespace=claims["ns"],
                 key=credential.name,
+                secret_created_at_us=credential.created_at_us,
                 expires_at_us=credential.expires_at_us,
                 rights=credential.rights,
             )

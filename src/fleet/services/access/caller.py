@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from fleet.model.access.actor import Actor
+from fleet.model.access.maker import Maker, UsedGrant, UsedSecret
 from fleet.model.access.permissions import TABLE, Permission
 from fleet.model.access.person import Person
 from fleet.model.access.reach import Reach
@@ -22,10 +23,20 @@ class Caller:
     node: str = ""
     node_id: int | None = None
     node_release: str | None = None  # that of the node's previous call
+    secret_created_at_us: int | None = None  # of the key's secret that was used
     expires_at_us: int | None = None
     rights: Rights = OWNER
     person: Person | None = None  # in place of a key
     grant_id: str | None = None  # of the person
+
+    @property
+    def maker(self) -> Maker | None:
+        """Who learns a secret that the caller asks for."""
+        if self.person is not None and self.grant_id is not None:
+            return UsedGrant(self.person, self.grant_id)
+        if self.secret_created_at_us is None:
+            return None
+        return UsedSecret(self.namespace, self.key, self.secret_created_at_us)
 
     @property
     def by(self) -> Actor:

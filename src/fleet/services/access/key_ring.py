@@ -59,7 +59,9 @@ class KeyRing:
 
     def create_chosen(self, name: str, chosen: str, *, rights: Rights = OWNER) -> None:
         secret = self._chosen_secret(name, chosen)
-        created = namespace_keys.create_key(self.db, self.namespace, name, secret, rights=rights, by=self.caller.by)
+        created = namespace_keys.create_key(
+            self.db, self.namespace, name, secret, rights=rights, maker=self.caller.maker, by=self.caller.by
+        )
         if created is None:
             raise NoSuch("namespace")
 
@@ -72,6 +74,7 @@ class KeyRing:
             secret,
             grace_us=0,
             same_lifetime=True,
+            maker=self.caller.maker,
             by=self.caller.by,
         )
         if rotated is None:
@@ -129,7 +132,7 @@ class KeyRing:
         def make(generated: str, keyed: Keyed | None) -> NewKey:
             key = f"{name}.{generated}"
             secret = KeySecret(hashed(key), lifetime_us, selector_of(key), self.caller.expires_at_us)
-            view = store(db, namespace, name, secret, keyed=keyed, by=self.caller.by)
+            view = store(db, namespace, name, secret, maker=self.caller.maker, keyed=keyed, by=self.caller.by)
             if view is None:
                 raise NoSuch("key")
             return view, key

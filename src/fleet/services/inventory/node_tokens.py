@@ -22,7 +22,9 @@ def create(db: Database, caller: Caller, node: str, retry_key: RetryKey | None, 
 
     def make(generated: str, keyed: Keyed | None) -> NewToken:
         token = node_token(node, generated, caller.expires_at_us)
-        view = node_tokens.store(db, node, hashed_token(token), keyed, by=caller.by, expires_at_us=caller.expires_at_us)
+        view = node_tokens.store(
+            db, node, hashed_token(token), keyed, by=caller.by, maker=caller.maker, expires_at_us=caller.expires_at_us
+        )
         if view is None:
             raise nodes.no_such(db, node)
         return view, token

@@ -3,17 +3,17 @@
 import { may, session } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { go } from "../lib/route.js";
-import { FLAG, TIME } from "../lib/types.js";
-import { openAction } from "../ui/dialog.js";
+import { CHOICE, FLAG, TIME } from "../lib/types.js";
+import { ifWarned, openAction } from "../ui/dialog.js";
 import { secretBox } from "../ui/secret.js";
-import { button, facts, link, notice, when } from "../ui/widgets.js";
+import { button, facts, link, notice, warningsOf, when } from "../ui/widgets.js";
 
 const ADMIN_NAMESPACE = "system";
 const FILE_KEY_PREFIX = "admin-file.";
 
 export const isAdminNamespace = (name) => name === ADMIN_NAMESPACE;
 export const isOwnKey = ({ namespace, name }) => namespace === session?.namespace && name === session.key;
-export const accessOf = (key) => (key.read_only ? "read-only" : "full");
+export const accessOf = (key) => (key.tag ? `${key.role} for the tag ${key.tag}` : key.role);
 
 function createNamespace() {
   return {
@@ -39,9 +39,13 @@ const deleteNamespace = (namespace) => ({
   done: (_, { signal }) => !signal.aborted && go("namespaces"),
 });
 
-function rights(namespace, isReadOnly) {
+function rights(namespace, { role, tag }) {
+  const guests = tag ? `the guests of ${namespace} with the tag ${tag}` : `the guests of ${namespace}`;
+  if (role === "operator")
+    return el("p", `The key can start, stop and reboot ${guests}, use their consoles and drives, and take snapshots.`);
   const scope = isAdminNamespace(namespace) ? "the whole fleet" : `the namespace ${namespace}`;
-  if (isReadOnly) return el("p", `The key can look at ${scope}, but reads no user data, console or snapshot content.`);
+  if (role === "viewer")
+    return el("p", `The key can look at ${tag ? guests : scope}, but reads no user data, console or snapshot content.`);
   if (isAdminNamespace(namespace)) return notice("warn", "This is an admin key. It can change the whole fleet.");
   return el("p", `The key can do everything in ${scope}, also create and delete keys.`);
 }
@@ -51,6 +55,7 @@ const newKey = (key) =>
     "div.stack",
     notice("warn", "Copy the key now. fleet stores only its hash, and cannot show it again."),
     secretBox(key.key),
+    warningsOf(key),
     facts({ Namespace: key.namespace, Access: accessOf(key), Expires: when(key.expires_at) ?? "never" }),
   );
 
@@ -68,9 +73,15 @@ function createKey(namespace) {
         placeholder: "never",
         hint: "Such as 90d. It ends no later than your own key.",
       },
-      { name: "read_only", label: "Read-only", type: FLAG, hint: "For inventories and dashboards." },
+      { name: "role", label: "Role", type: CHOICE, placeholder: "owner", suggest: ["operator", "viewer"] },
+      {
+        name: "tag",
+        label: "Tag",
+        placeholder: "all guests",
+        hint: "Such as role=web. A viewer or an operator then sees only those guests.",
+      },
     ],
-    preview: (body) => rights(namespace, body.read_only),
+    preview: (body) => rights(namespace, body),
     request: (body) => ["POST", `/auth/namespaces/${namespace}/keys`, body],
     done: newKey,
   };
@@ -83,6 +94,14 @@ function deleteKey(key) {
     title: `Delete the key ${name}`,
     confirm: "Delete",
     danger: true,
+    fields: [
+      {
+        name: "with_descendants",
+        label: "With its descendants",
+        type: FLAG,
+        hint: "The keys that it has made, and those that they have made.",
+      },
+    ],
     preview: () => [
       notice("warn", "The key and its sessions stop working at once. You cannot undo it."),
       isOwnKey(key) && notice("bad", "You are signed in with this key. You will need another one to sign in again."),
@@ -90,7 +109,12 @@ function deleteKey(key) {
         el("p", "It is in the ", el("code", "ADMIN_KEY_FILE"), " of a control host, and stays revoked there."),
     ],
     compared: [{ name: "created_at", label: "Made anew or rotated" }],
-    request: () => ["DELETE", `/auth/namespaces/${namespace}/keys/${name}`, { expected: { created_at: createdAt } }],
+    request: ({ with_descendants: withDescendants = false }) => [
+      "DELETE",
+      `/auth/namespaces/${namespace}/keys/${name}?report=true&with_descendants=${withDescendants}`,
+      { expected: { created_at: createdAt } },
+    ],
+    done: (answer) => ifWarned("The key is deleted.", answer),
   };
 }
 

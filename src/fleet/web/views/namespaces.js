@@ -52,7 +52,10 @@ const keyTable = (keys) =>
       badge(state),
       formerEnd && el("small", "its previous secret ends ", when(formerEnd)),
     ],
-    Created: (key) => when(key.created_at),
+    Created: (key) => [
+      when(key.created_at),
+      key.made_by && el("small", `by ${key.made_by}`, key.maker_deleted && " (deleted)"),
+    ],
     Expires: (key) => when(key.expires_at) ?? "never",
     Action: mayDeleteKeys() && deleteKeyButton,
   });

@@ -12,8 +12,8 @@ from typing import Final, NamedTuple, Self
 from sqlalchemy import Connection
 
 from fleet.ledger.db.statements import Sql, to_json
-from fleet.ledger.records.access import namespaces
-from fleet.model.access.maker import Maker, UsedSecret
+from fleet.ledger.records.access import grants, namespaces
+from fleet.model.access.maker import Maker, UsedGrant
 from fleet.model.access.person import Person
 from fleet.model.errors import Conflict, Unauthenticated
 from fleet.names import SYSTEM
@@ -72,8 +72,11 @@ def of_new_secret(conn: Connection, maker: Maker | None, by: str, *, key_id: str
     """
     if maker is None:
         return Lineage(by)
-    if not isinstance(maker, UsedSecret):
-        return Lineage(by, (person_id(maker),))
+    if isinstance(maker, UsedGrant):
+        grant = grants.lock(conn, maker.grant_id)
+        if grant is None or not grant.applies_to(maker.person):
+            raise Unauthenticated(f"the grant of {maker.person.name} has just been removed or changed")
+        return Lineage(by, (person_id(maker.person),))
     used = USED_SECRET.first(conn, **maker._asdict())
     if used is None:
         raise Unauthenticated(f"the key {maker.key} has just been revoked, or has expired")

@@ -25,7 +25,7 @@ from fleet.model.access.rights import OWNER, Rights, Role
 from fleet.model.base.timestamps import iso
 from fleet.model.errors import Conflict
 from fleet.model.expected_values import Values, require_as_expected
-from fleet.names import SYSTEM, qualified
+from fleet.names import SYSTEM
 
 EXPIRED_KEPT_SECONDS: Final = 7 * 86_400
 """How long an expired key is still listed; then the reconciler removes it."""
@@ -262,7 +262,7 @@ def delete_key(
         events.record(conn, "namespace", namespace, "key deleted", {"key": name}, by=by)
         made = descendants.find(conn, row.id, scope)
         if with_descendants:
-            descendants.delete(conn, made.keys, ancestor_name=qualified(namespace, name), by=by)
+            descendants.delete(conn, made.keys, ancestor_name=f"{namespace}/{name}", by=by)
         attempts.append((row.key_hash, made))
         return made
 

@@ -16,6 +16,9 @@ from fleet.client.errors import reason
 
 class ActionModule(FleetAction):
     def apply(self, run: ModuleRun) -> None:
+        role = run.options["role"]
+        if role is not None and run.options["read_only"] not in {None, role == "viewer"}:
+            raise CannotApply(f"read_only contradicts the role {role}", "give only the role")
         with run.alone("key", run.namespace, run.options["name"]):
             key = _find(run)
             if run.options["state"] == "absent":
@@ -24,7 +27,7 @@ class ActionModule(FleetAction):
                 key = _create(run)
             else:
                 key = _keep_usable(run, key)
-        run.result["key"] = key and {name: value for name, value in key.raw.items() if name != "key"}
+        run.result["key"] = key and {name: value for name, value in key.raw.items() if name not in {"key", "warnings"}}
 
 
 def _find(run: ModuleRun) -> Key | None:
@@ -37,22 +40,25 @@ def _find(run: ModuleRun) -> Key | None:
 
 def _delete(run: ModuleRun, key: Key) -> Key | None:
     if not run.is_check:
-        run.client.keys.delete(key.namespace, key.name)
+        made = run.client.keys.delete(key.namespace, key.name, with_descendants=run.options["with_descendants"])
+        run.result["descendants"] = made.raw["descendants"]
+        run.warn(*made.warnings)
     run.record({"state": key.state}, {"state": "absent"})
     return key if run.is_check else None
 
 
 def _create(run: ModuleRun) -> Key | None:
-    fields = run.given("read_only", "expires_in_seconds")
+    fields = run.given("role", "tag", "read_only", "expires_in_seconds")
     key = _issue(run, partial(run.client.keys.create, run.namespace, run.options["name"], **fields))
     run.record({"state": "absent"}, {"state": "active", "dest": run.options["dest"], **fields})
     return key
 
 
 def _keep_usable(run: ModuleRun, key: Key) -> Key:
-    if run.options["read_only"] not in {None, key.read_only}:
-        kind = "read-only" if key.read_only else "not read-only"
-        raise CannotApply(f"key {key.name} is {kind}, and that cannot change", "`state: absent` deletes it")
+    if not _has_wanted_rights(run, key):
+        tag = "no tag" if key.tag is None else f"the tag {key.tag}"
+        difference = f"key {key.name} has the role {key.role} and {tag}, and that cannot change"
+        raise CannotApply(difference, "`state: absent` deletes it")
     if run.options["rotate"] != "always":
         problem = _why_unusable(run, key)
         if problem is None:
@@ -63,6 +69,16 @@ def _keep_usable(run: ModuleRun, key: Key) -> Key:
     rotated = _issue(run, partial(run.client.keys.rotate, key.namespace, key.name, **fields))
     run.record({"secret": "old"}, {"secret": "new"})
     return rotated or key
+
+
+def _has_wanted_rights(run: ModuleRun, key: Key) -> bool:
+    role = run.options["role"]
+    tag = run.options["tag"]
+    if role not in {None, key.role} or run.options["read_only"] not in {None, key.read_only}:
+        return False
+    if tag is None:
+        return role is None or key.tag is None
+    return key.tag == "=".join(part.strip() for part in tag.split("=", 1))
 
 
 def _why_unusable(run: ModuleRun, key: Key) -> str | None:
@@ -116,4 +132,5 @@ def _issue(run: ModuleRun, request: Callable[[], NewKey]) -> Key | None:
             Path(file.name).replace(dest)
     except OSError as error:
         raise CannotApply(f"{dest} cannot be written: {reason(error)}") from None
+    run.warn(*key.warnings)
     return key
