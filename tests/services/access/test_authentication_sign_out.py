@@ -31,8 +31,7 @@ def test_sign_out_ends_one_token_of_a_key_in_every_spelling(keys, site):
     key = keys.create("ci")
     ended, other = (site.auth.login("shop", key, HERE).token for _ in range(2))
 
-    site.auth.sign_out(ended, HERE)
-    site.auth.sign_out(ended, HERE)
+    assert [site.auth.sign_out(ended, HERE) for _ in range(2)] == [True, False]
 
     assert (site.accepts(ended), site.accepts(other), keys.works(key)) == (False, True, True)
     for spelling in (ended + "=", ended[:-1] + BASE64[BASE64.index(ended[-1]) + 1]):

@@ -1,9 +1,11 @@
 import base64
 import hmac
 import json
+import ssl
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
@@ -14,6 +16,7 @@ from fleet.model.access.person import Person
 from fleet.model.errors import ProviderUnavailable, Unauthenticated
 from fleet.services.access import identity_provider
 from fleet.services.access.identity_provider import Identity, Tokens, discover
+from tests.support.api.certificates import write_pair
 from tests.support.programs.oidc_provider import OidcProvider
 from tests.support.services.mock_provider import Claims, MockProvider, rsa_key
 
@@ -170,6 +173,20 @@ def test_provider_that_fails_redirects_hangs_or_is_down_is_named(
         discover(mock.settings())
     with pytest.raises(ProviderUnavailable, match="not an https:// address"):
         discover(replace(mock.settings(), issuer="ftp://127.0.0.1"))
+
+
+def test_certificate_of_the_provider_is_verified(tmp_path: Path) -> None:
+    now = int(time.time())
+    write_pair(tmp_path, now - 60, now + 3600)
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(tmp_path / "cert.pem", tmp_path / "key.pem")
+
+    with MockProvider(tls) as mock:
+        trusting = replace(mock.settings(), ca_certificate=(tmp_path / "cert.pem").read_text())
+        assert discover(trusting).scopes
+        for wrong in (mock.settings(), replace(trusting, issuer=mock.issuer.replace("127.0.0.1", "localhost"))):
+            with pytest.raises(ProviderUnavailable, match="its certificate is not trusted"):
+                discover(wrong)
 
 
 @pytest.mark.system

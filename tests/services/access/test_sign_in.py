@@ -139,8 +139,8 @@ def test_sign_out_ends_all_tokens_of_that_session_only(site):
     secret = site.secret_of("ann")
     tokens = [site.token(secret), site.token(secret), site.token(site.secret_of("ann"))]
 
-    site.auth.sign_out(tokens[0], HERE)
-    site.auth.sign_out_session(secret, HERE)
+    assert site.auth.sign_out(tokens[0], HERE)
+    assert not site.auth.sign_out_session(secret, HERE)
 
     assert [site.accepts(token) for token in tokens] == [False, False, True]
     with pytest.raises(Unauthenticated, match="you have signed out"):

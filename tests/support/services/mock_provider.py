@@ -2,6 +2,7 @@
 
 import json
 import secrets
+import ssl
 import threading
 import time
 from collections.abc import Callable
@@ -28,9 +29,11 @@ def rsa_key(name: str) -> RSAKey:
 class MockProvider:
     """`accounts` has the claims that the ID tokens of each subject get; None removes a claim. Refresh tokens rotate."""
 
-    def __init__(self) -> None:
+    def __init__(self, tls: ssl.SSLContext | None = None) -> None:
         self._server = ThreadingHTTPServer(("127.0.0.1", 0), _handler(self))
-        self.issuer = f"http://127.0.0.1:{self._server.server_port}"
+        if tls is not None:
+            self._server.socket = tls.wrap_socket(self._server.socket, server_side=True)
+        self.issuer = f"{'https' if tls else 'http'}://127.0.0.1:{self._server.server_port}"
         self.key = rsa_key("first")
         self.sign: Callable[[Claims], str] = lambda claims: jwt.encode(
             {"alg": "RS256", "kid": self.key.kid}, claims, self.key

@@ -5,7 +5,7 @@ from functools import partial
 from typing import Annotated, Final, TypeVar
 from urllib.parse import urlsplit
 
-from anyio import CapacityLimiter
+from anyio import CapacityLimiter, sleep
 from anyio.to_thread import run_sync
 from fastapi import Depends, Request
 from pydantic import Field
@@ -15,7 +15,7 @@ from fleet.api.access import needs
 from fleet.api.dependencies import AuthenticatorDep, BearerDep, ContextDep, client_address
 from fleet.api.overload import release_place
 from fleet.api.problems import errors
-from fleet.api.routers.namespaces import TokenAnswer, revoking
+from fleet.api.routers.namespaces import TokenAnswer
 from fleet.api.routing import make_router
 from fleet.api.schemas import NO_STORE, ResponseModel, source
 from fleet.ledger.records.access import providers
@@ -26,7 +26,7 @@ from fleet.model.errors import ProviderUnavailable
 from fleet.model.request import Name
 from fleet.release import RELEASE
 from fleet.services.access import sign_in
-from fleet.services.access.authentication import Authenticator
+from fleet.services.access.authentication import REVOCATION_SECONDS, Authenticator
 
 T = TypeVar("T")
 
@@ -101,7 +101,7 @@ _NOT_STORED: Final = [Depends(_no_store)]
 
 
 async def _with_provider(request: Request, auth: Authenticator, work: Callable[[], T]) -> T:
-    await run_sync(auth.failures.count_sign_in_step, client_address(request), limiter=_ledger_threads)
+    await run_sync(auth.failures.count_request, "sign_in_steps", client_address(request), limiter=_ledger_threads)
     if _provider_threads.statistics().tasks_waiting >= PROVIDER_WAITERS_MAX:
         raise ProviderUnavailable("too many sign-ins wait for the identity provider; try again in a minute")
     release_place(request.scope)  # which the logins of keys need
@@ -110,8 +110,9 @@ async def _with_provider(request: Request, auth: Authenticator, work: Callable[[
 
 @router.get("/sign-in", operation_id="sign_in_show", dependencies=_NOT_STORED)
 @needs(Permission.PUBLIC)
-async def show_sign_in(ctx: ContextDep) -> SignInAnswer:
+async def show_sign_in(request: Request, ctx: ContextDep, auth: AuthenticatorDep) -> SignInAnswer:
     """Say whether people can sign in, and where."""
+    await run_sync(auth.failures.count_request, "sign_in_pages", client_address(request), limiter=_ledger_threads)
     provider = await run_sync(providers.get, ctx.database, limiter=_ledger_threads)
     if provider is None:
         return SignInAnswer(page=None, provider=None)
@@ -171,6 +172,11 @@ async def logout(request: Request, auth: AuthenticatorDep, bearer: BearerDep, bo
         sign_out = partial(auth.sign_out_session, body.secret, address)
     else:
         sign_out = partial(auth.sign_out, "" if bearer is None else bearer.credentials, address)
-    async with revoking(auth):
-        await run_sync(sign_out, limiter=_ledger_threads)
-        release_place(request.scope)
+    is_new = await run_sync(sign_out, limiter=_ledger_threads)
+    release_place(request.scope)
+    if is_new:
+        auth.clear_cache()
+        await run_sync(auth.after_revocation, limiter=_ledger_threads)
+    else:  # whoever once had a token can repeat this, so it must cost little
+        await run_sync(auth.failures.token_failed, address, limiter=_ledger_threads)
+    await sleep(REVOCATION_SECONDS)  # also for the retry of a sign-out whose response was lost

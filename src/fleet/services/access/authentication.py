@@ -202,7 +202,12 @@ class Authenticator:
         return self._issue({"ns": namespace, "key": found.name, "made": found.created_at_us}, seconds, found.rights)
 
     def session(self, secret: str, address: str) -> SessionGrants:
-        return sessions.require_usable(self.database, self._find_session(secret, address))
+        session = self._find_session(secret, address)
+        try:
+            return sessions.require_usable(self.database, session)
+        except Unauthenticated:
+            self.failures.token_failed(address)
+            raise
 
     def session_token(self, secret: str, address: str, grant_id: str | None, namespace: str | None) -> Token:
         held = self.session(secret, address)
@@ -211,18 +216,20 @@ class Authenticator:
         claims = {"ns": grant.namespace, "sid": held.session.id, "grant": grant.id}
         return self._issue(claims, TOKEN_SECONDS, grant.rights)
 
-    def sign_out(self, token: str, address: str) -> None:
-        """End a key's token, or a person's session. The token may have expired, because its consoles outlast it."""
+    def sign_out(self, token: str, address: str) -> bool:
+        """End a key's token, or a person's session. Return False if it had ended before.
+
+        The token may have expired, because its consoles outlast it.
+        """
         claims = signed_claims(token, self.secret)
         if claims is None:
             self.failures.token_failed(address)
             raise Unauthenticated(INVALID_TOKEN)
         if "sid" in claims:
-            if (session := stored_sessions.get(self.database, claims["sid"])) is not None:
-                sessions.end(self.database, session, SessionEnd.SIGNED_OUT)
-            return
+            session = stored_sessions.get(self.database, claims["sid"])
+            return session is not None and sessions.end(self.database, session, SessionEnd.SIGNED_OUT)
         if self._credential_of(claims) is None:
-            return
+            return False
         by = Caller(namespace=claims["ns"], key=claims["key"]).by
 
         def work(conn: Connection) -> None:
@@ -231,9 +238,10 @@ class Authenticator:
                 events.record(conn, "namespace", claims["ns"], "signed out", {"key": claims["key"]}, by=by)
 
         self.database.unit(work)
+        return True
 
-    def sign_out_session(self, secret: str, address: str) -> None:
-        sessions.end(self.database, self._find_session(secret, address), SessionEnd.SIGNED_OUT)
+    def sign_out_session(self, secret: str, address: str) -> bool:
+        return sessions.end(self.database, self._find_session(secret, address), SessionEnd.SIGNED_OUT)
 
     def cached(self, token: str) -> Caller | None:
         """Return the caller of a recently verified token, without blocking."""

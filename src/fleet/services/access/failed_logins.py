@@ -9,7 +9,7 @@ import ipaddress
 import math
 import time
 from collections.abc import Callable
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, Literal, NamedTuple, TypeVar
 
 import redis
 from limits.storage import MemoryStorage, RedisStorage, Storage
@@ -27,6 +27,7 @@ PAIR_MAX: Final = 10
 ADDRESS_MAX: Final = 50
 TOKENS_MAX: Final = 100
 SIGN_IN_STEPS_MAX: Final = 120  # a sign-in has two, and each costs requests to the identity provider
+SIGN_IN_PAGES_MAX: Final = 600
 REDIS_SECONDS: Final = 0.25
 REDIS_PAUSE_SECONDS: Final = 5.0
 BLOCKS_CACHED_MAX: Final = 10_000
@@ -37,6 +38,7 @@ BUDGETS: Final = {
     "logins": (ADDRESS_MAX, "too many failed logins from this address"),
     "tokens": (TOKENS_MAX, "too many tokens from this address were not valid"),
     "sign_in_steps": (SIGN_IN_STEPS_MAX, "too many sign-ins from this address"),
+    "sign_in_pages": (SIGN_IN_PAGES_MAX, "too many requests for the sign-in page from this address"),
 }
 
 T = TypeVar("T")
@@ -92,10 +94,11 @@ class FailedLogins:
         self._check(counter)
         self._count(counter)
 
-    def count_sign_in_step(self, address: str) -> None:
-        counter = FailureCounter("sign_in_steps", grouped(address))
+    def count_request(self, budget: Literal["sign_in_steps", "sign_in_pages"], address: str) -> None:
+        """These are no failures, so their limits cause no event."""
+        counter = FailureCounter(budget, grouped(address))
         self._check(counter)
-        self._count(counter)
+        self._increment(counter)
 
     def _check_cached(self, counter: FailureCounter) -> None:
         until = self._blocked_until.get(counter)
@@ -114,8 +117,11 @@ class FailedLogins:
             self._check_cached(counter)
 
     def _count(self, counter: FailureCounter) -> None:
-        if self._with_fallback(lambda store: store.incr("/".join(counter), WINDOW_SECONDS)) == counter.limit:
+        if self._increment(counter) == counter.limit:
             self._on_limit(counter)
+
+    def _increment(self, counter: FailureCounter) -> int:
+        return self._with_fallback(lambda store: store.incr("/".join(counter), WINDOW_SECONDS))
 
     def _with_fallback(self, operation: Callable[[Storage], T]) -> T:
         if self._elapsed() >= self._retry_redis_at:

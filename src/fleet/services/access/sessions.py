@@ -108,18 +108,19 @@ def caller_of(db: Database, session_id: str, grant_id: str) -> Caller | None:
     return Caller(namespace=grant.namespace, rights=grant.rights, person=session.person, grant_id=grant.id)
 
 
-def end(db: Database, session: Session, cause: SessionEnd) -> None:
-    """Safe to repeat."""
+def end(db: Database, session: Session, cause: SessionEnd) -> bool:
+    """False: it had ended before."""
     person = session.person
     about = {"person": person.name, "subject": person.subject, "client": session.client}
 
-    def work(conn: Connection) -> None:
+    def work(conn: Connection) -> bool:
         if not sessions.end(conn, session, cause):
-            return
+            return False
         if cause is SessionEnd.SIGNED_OUT:
             by = actor_of(person, frozenset(grant.namespace for grant in grants_of(conn, session)))
             events.record(conn, "cluster", "authentication", "signed out", about, by=by)
         else:
             events.record(conn, "cluster", "authentication", "session ended", about | {"cause": cause}, by=SIGN_IN)
+        return True
 
-    db.unit(work)
+    return db.unit(work) or session.ended_by is None  # the reply to the commit may have been lost

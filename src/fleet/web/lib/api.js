@@ -93,7 +93,7 @@ function renewToken() {
       const fresh = await askForToken(SESSION_TOKEN_PATH, { secret: renewed.secret, grant: renewed.grant });
       if (session === renewed) keepSession(Object.assign(session, fresh));
     } catch (error) {
-      if (error.isOutage || error.status === 429) throw error;
+      if (error.isOutage || [429, 503].includes(error.status)) throw error;
       if (session === renewed) setSession(null, sentence(error.message));
     } finally {
       renewal = null;

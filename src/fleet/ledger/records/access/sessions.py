@@ -25,6 +25,7 @@ from fleet.model.access.session import (
 
 KEPT_US: Final = 24 * 3600 * 1_000_000
 """After its expiry, a row still says why its secret no longer works."""
+EXTENSION_US_MIN: Final = 60 * 1_000_000  # so that many requests for tokens cause few writes
 FORGOTTEN_AT_ONCE_MAX: Final = 500
 
 _SELECT: Final = f"""
@@ -117,7 +118,8 @@ def open_for(
 
 def extend(db: Database, session: Session) -> None:
     expires_at_us = min(session.read_at_us + IDLE_US[session.client], session.created_at_us + LIFETIME_US)
-    db.unit(lambda conn: EXTEND.run(conn, id=session.id, expires_at_us=expires_at_us))
+    if abs(expires_at_us - session.expires_at_us) >= EXTENSION_US_MIN:
+        db.unit(lambda conn: EXTEND.run(conn, id=session.id, expires_at_us=expires_at_us))
 
 
 def end(conn: Connection, session: Session, cause: SessionEnd) -> bool:
