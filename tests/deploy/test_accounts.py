@@ -25,6 +25,7 @@ from fleet.ledger.db.statements import Sql
 from fleet.ledger.nodes import node_certificates, node_registry
 from fleet.ledger.nodes.node_certificates import Register
 from fleet.ledger.nodes.node_registry import NodeIn
+from fleet.ledger.records.access import revocations
 from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.snapshots import snapshot_hosts, snapshot_policies
 from fleet.measure.host_health import HostMeter
@@ -42,9 +43,11 @@ from tests.deploy.images import run
 from tests.deploy.roots import PLAYBOOKS, REPOSITORY, playbook
 from tests.servers import HOST, MariaDBServer
 from tests.support.databases.small_disk import SmallDisk
+from tests.support.ledger import grant_setup
 from tests.support.rigs.api_load import Api, wait_for
 from tests.support.rigs.domains import foreign
 from tests.support.rigs.rig import Rig
+from tests.support.services.sign_in_site import sign_in_site
 
 pytestmark = pytest.mark.system
 
@@ -320,6 +323,7 @@ def test_the_daemons_work_with_their_accounts(server, redis_urls, tmp_path):
             remove_node_with_certificates(server, rig, partial(call, "DELETE"))
         reconciler.terminate()
         assert reconciler.wait(120) == 0
+        sign_in_and_out(server)
         probe_everything(server, rig.context)
         record_lost_guest(server, rig)
         follow_snapshot_policy(server, rig.db)
@@ -330,6 +334,16 @@ def test_the_daemons_work_with_their_accounts(server, redis_urls, tmp_path):
         # Clients try these commands and work without them.
         optional = ("client", "config|get")
         assert [entry for entry in rig.client.acl_log() if not entry["object"].startswith(optional)] == []
+
+
+def sign_in_and_out(server):
+    with closing(Database(url(server, "api"))) as db, sign_in_site(db) as site:
+        grant_setup.grant(db, "team", "owner", subject="ann")
+        token = site.token(site.secret_of("ann"))
+        site.check_after(50)
+        assert site.auth.sign_out(token, "127.0.0.1")
+        site.check_after(2 * 24 * 60)
+        db.unit(revocations.forget_outdated)
 
 
 def remove_node_with_certificates(server, rig, delete):
