@@ -57,6 +57,7 @@ def test_person_who_was_disabled_or_has_left_the_group_is_out_for_good(site, cha
     assert not site.accepts(site.first_token)
     with pytest.raises(Unauthenticated, match=reason):
         site.token(site.secret)
+    assert rows(site.db, "SELECT actor FROM events WHERE message = 'session ended'") == [{"actor": "sign-in"}]
 
 
 def test_session_without_a_refresh_token_lasts_less_than_an_hour(site):
