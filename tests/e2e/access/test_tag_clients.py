@@ -64,12 +64,12 @@ def test_everyday_commands(fleet, key, monkeypatch):
         "instance start web-1 --wait": "running",
         "instance reboot web-1 --wait": "running",
         "instance events web-1": "stop",
-        f"cdrom insert web-1 {ISO} --wait": "",
+        f"instance cdrom insert web-1 {ISO} --wait": "",
         "snapshot create web-1 --name before --wait": "before",
         "snapshot list": "before",
         "snapshot coverage": "web-1",
         "operation list": "web-1",
-        "status": "Instance system/web-failing is off",
+        "status": "web-failing is off",
         "--json status": "guest_halted",
         "--csv status --conditions": "guest_halted",
         "top": "web-1",
@@ -131,7 +131,7 @@ def test_web_console_asks_for_nothing_that_it_is_refused(served, site, key, tmp_
             "Disks": "root",
             "Snapshots": "own-copy",
             "Placement": "loud",
-            "Events": "created",
+            "Events": "by system/",
         }
         for title, text in (tabs | {"Details": "Namespace"}).items():
             page.open_tab(title)

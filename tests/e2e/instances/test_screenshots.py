@@ -4,6 +4,7 @@ import json
 import random
 import socket
 import threading
+import time
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
@@ -19,6 +20,7 @@ from fleet.model.console.keyboard import key_presses
 from fleet.model.console.screen_limits import PNG_END, PNG_SIGNATURE
 from fleet.model.domains.driver_errors import Fault, HypervisorError
 from fleet.queue.connection import connect
+from fleet.services.access.authentication import CACHE_SECONDS
 from tests.servers import RedisServer, wait_until
 from tests.support.api.served import As, Served, assert_problem
 from tests.support.guests.serial_ports import serving_consoles
@@ -226,18 +228,20 @@ def test_no_key_is_pressed_once_revocation_has_answered(rig, tenant, namespace):
 
 def test_typing_ends_when_the_guest_loses_the_tag_of_the_key(rig, tenant, namespace):
     path, guest = rig.guest(tenant)
-    tenant.call("PATCH", path, {"tags": ["web"]}).raise_for_status()
+    tenant.call("PATCH", path, {"tags": {"web": ""}}).raise_for_status()
     body = {"name": "contractor", "role": "operator", "tag": "web"}
     key = tenant.post(f"/auth/namespaces/{namespace}/keys", body).json()["key"]
     guest.may_go_on.clear()
     with As.login(rig.api.url, namespace, key) as contractor, ThreadPoolExecutor(1) as pool:
-        typing = pool.submit(contractor.post, f"{path}/keys", {"text": "a" * 1000})
+        typing = pool.submit(contractor.post, f"{path}/keys", {"text": "abc"})
         await_first_press(guest)
 
         tenant.call("PATCH", path, {"tags": {"web": None}}).raise_for_status()
+        time.sleep(CACHE_SECONDS)  # for which the check before the first press holds
         guest.may_go_on.set()
 
         assert "lost its tag" in assert_problem(typing.result(), 409, "conflict")["detail"]
+    assert len(guest.presses) == 1
 
 
 def test_typing_ends_when_its_client_leaves(rig, tenant):

@@ -4,10 +4,12 @@ from fleet.api.tag_view import TagView
 from fleet.ledger import takeovers
 from fleet.ledger.records import instances
 from fleet.model.access.reach import Reach
-from fleet.model.access.rights import TagLimit
+from fleet.model.access.rights import Rights, Role, TagLimit
 from fleet.model.capacity.admission import Stage
 from fleet.model.capacity.resources import DimensionFigure
+from fleet.services.access.caller import Caller
 from fleet.services.scheduling.walk_events import no_capacity
+from tests.support.api.api_client import client_for
 from tests.support.ledger.fleet_setup import NAMESPACE, execute
 from tests.support.services.takeover_setup import OLD, Site
 from tests.support.services.update_setup import update
@@ -28,6 +30,21 @@ def test_other_guest_of_a_takeover_is_named_only_if_it_has_the_tag(db, tmp_path)
     for uuid in (OLD, successor):
         update(site.ctx, uuid, tags={"web": ""})
     assert [TagView(db, REACH).text(text) for text in (replaced, held_off)] == [replaced, held_off]
+
+
+def test_refused_start_and_the_actions_do_not_name_the_successor(db, tmp_path):
+    site = Site(db, tmp_path)
+    site.replaced()
+    update(site.ctx, OLD, tags={"web": ""})
+    client = client_for(site.ctx, lambda: Caller(namespace=NAMESPACE, rights=Rights(Role.OPERATOR, REACH.tag)))
+
+    reasons = [
+        client.get(f"/instances/{OLD}").json()["actions"]["start"],
+        client.post(f"/instances/{OLD}/start").json()["detail"],
+        client.post(f"/sf/instances/{OLD}/poweron").json()["error"],
+    ]
+
+    assert [reason.partition(" has replaced")[0] for reason in reasons] == 3 * ["instance (hidden)"]
 
 
 def test_name_goes_with_its_uuid(db):

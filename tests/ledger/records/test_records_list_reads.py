@@ -14,9 +14,10 @@ from fleet.config import load_settings
 from fleet.ledger.checks import troubles
 from fleet.ledger.claims import namespace_use
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import events
+from fleet.ledger.records import events, reached
 from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.instance_queries import instance_search
+from fleet.model.access.rights import Rights
 from fleet.services.access.authentication import Caller
 from fleet.services.explaining import timeline
 from fleet.services.monitoring import expiring, node_troubles, overview
@@ -29,6 +30,7 @@ from tests.support.scale.long_tables import INSTANCE, NODE, ROWS, TENANT
 pytestmark = pytest.mark.system
 READS_MAX = ROWS // 5  # a tenant's running instances alone are more
 CALLERS = {"admin": ADMIN, "tenant": Caller(namespace=TENANT, key="test")}
+TAGGED = {tag: Caller(namespace=TENANT, rights=Rights.parse("viewer", tag)) for tag in ("role=rare", "role=common")}
 OLD_POSITION = f"100.{INSTANCE}"
 # These have pages, but compute their answer from the whole fleet.
 REPORTS = {"/placements/capacity", "/placements/recovery", "/placements/survival", "/rules/check"}
@@ -120,7 +122,9 @@ def filled(mariadb: MariaDBServer, tmp_path_factory: pytest.TempPathFactory) -> 
             migrate_quickly(owner)
             long_tables.fill(owner)
         context = bootstrap.with_parts(settings, db, lambda _wake: None, {})
-        yield Reader(db, {name: client_for(context, lambda who=caller: who) for name, caller in CALLERS.items()})
+        yield Reader(
+            db, {name: client_for(context, lambda who=caller: who) for name, caller in (CALLERS | TAGGED).items()}
+        )
 
 
 @pytest.fixture
@@ -128,6 +132,7 @@ def reader(filled: Reader, monkeypatch: pytest.MonkeyPatch) -> Reader:
     """The reconciler has stored its sums."""
     monkeypatch.setattr(events, "SCANNED_MAX", 100)
     monkeypatch.setattr(instance_search, "FEW", 100)
+    monkeypatch.setattr(reached, "FEW", dict.fromkeys(reached.FEW, 100))
     monkeypatch.setattr(timeline, "ROWS_MAX", 100)
     monkeypatch.setattr(overview, "AGE_SECONDS_MAX", 3600)
     lease = leases.acquire(filled.db, "reconciler", "test", 600)
@@ -174,6 +179,15 @@ def test_page_reads_few_rows(reader: Reader, path: str) -> None:
                 too_many.append(f"{caller} {query}: {reads}")
 
     assert not too_many, "\n".join(too_many)
+
+
+@pytest.mark.parametrize("path", ["/instances", "/operations", "/snapshots"])
+@pytest.mark.parametrize("tag", TAGGED)
+def test_page_for_a_key_with_a_tag_reads_few_rows(reader: Reader, tag: str, path: str) -> None:
+    response, reads = reader.get(tag, path, limit=5)
+
+    assert response.json()["items"], response.text
+    assert reads < READS_MAX
 
 
 @pytest.mark.parametrize(("caller", "names"), [("admin", ROWS), ("tenant", ROWS // 2)])

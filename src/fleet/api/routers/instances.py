@@ -299,7 +299,9 @@ def show_instance(ctx: ContextDep, caller: CallerDep, uuid: InstancePath) -> Ins
         unknown_guests.require_unreported(ctx.database, uuid)  # after a 404, Terraform would create a second guest
         raise
     answer = _answers(ctx, caller, [instance])[0]
-    answer.actions = acceptance.actions(ctx.database, instance, caller)
+    tag_view = TagView.of(ctx.database, caller)
+    refusals = acceptance.actions(ctx.database, instance, caller)
+    answer.actions = {action: reason and tag_view.text(reason) for action, reason in refusals.items()}
     return answer
 
 

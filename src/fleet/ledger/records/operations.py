@@ -486,7 +486,7 @@ def listing(
         statement = LIST_OF_NODE
     elif (of_tagged := reached.if_rare(db, "operations", values)) is not None:
         statement = LIST_AMONG
-        values["uuids"] = NEWEST_OF_TAGGED.scalars(db, **of_tagged)
+        values = of_tagged | {"uuids": NEWEST_OF_TAGGED.scalars(db, **of_tagged)}
     elif reach is not None:
         statement = LIST_OF_NAMESPACE if state is None else LIST_OF_NAMESPACE_IN_STATE
     elif state is not None:
