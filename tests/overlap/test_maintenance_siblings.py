@@ -4,6 +4,7 @@ from contextlib import closing
 
 import pytest
 
+from fleet.model.access.actor import FLEET
 from fleet.model.errors import Conflict
 from fleet.services.tasks import maintenance
 from tests.overlap.patched_fleet import PatchedFleet
@@ -199,11 +200,11 @@ def test_the_settle_time_outlasts_the_maintenance(fleet):
 def test_it_pauses_after_each_settled_wave(fleet):
     fleet.begin(exclude=["n3"], pause_after_wave=True)
     for expected in ("finished waiting", "finished finished"):
-        maintenance.resume(fleet.ctx)  # a repeat does not end the next pause
+        maintenance.resume(fleet.ctx, by=FLEET)  # a repeat does not end the next pause
         fleet.run(6, seconds=1)
         assert (states(fleet), fleet.shown().is_paused) == (expected, False)
         fleet.run(2, seconds=61)
         assert (states(fleet), fleet.shown().is_paused) == (expected, True)
-        maintenance.resume(fleet.ctx)
+        maintenance.resume(fleet.ctx, by=FLEET)
     fleet.run(2)
     assert fleet.shown().task.state == "done"

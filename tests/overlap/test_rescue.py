@@ -60,7 +60,7 @@ def test_a_ledger_that_has_lost_the_rescue_learns_it_from_the_domain(world, loss
     (charged,) = charges.of_instance(world.db, world.uuids["a"])
     do(world, "restore_ledger")
     if loss == "rebuild":
-        apply(world.db, [Plan(charge=ReleaseCharges(world.uuids["a"], {}))])
+        apply(world.db, [Plan(charge=ReleaseCharges(world.uuids["a"], {}, by=FLEET))])
         for table in ("instance_addresses", "operations", "instances"):
             world.db.unit(lambda conn, table=table: conn.exec_driver_sql(f"DELETE FROM {table}"))
         do(world, "rebuild_ledger")

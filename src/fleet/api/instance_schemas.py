@@ -185,6 +185,7 @@ class InstanceAnswer(ResponseModel):
     decision_id: str | None
     error: str | None
     waiting: WaitingAnswer | None = Field(description="null unless the state is `pending`")
+    created_by: NullIfEmpty = Field(description="The key or the person; null: unknown")
     created_at: Timestamp
     updated_at: Timestamp
     actions: dict[str, str | None] = Field(

@@ -11,6 +11,7 @@ from pydantic import AliasChoices, AliasGenerator, AliasPath, BaseModel, BeforeV
 from pydantic_core import to_jsonable_python
 from starlette.responses import Response, StreamingResponse
 
+from fleet.model.access.actor import is_routine
 from fleet.model.base.json_schemas import IsoTime
 from fleet.model.base.timestamps import iso
 from fleet.model.lifecycle import PAUSED, SLEEPING, InstanceState
@@ -22,6 +23,7 @@ _ABSENT: Final = object()
 Lifetime = Annotated[int, Field(ge=1, le=LIFETIME_SECONDS_MAX)]
 Timestamp = Annotated[IsoTime, BeforeValidator(lambda value: iso(value) if isinstance(value, int) else value)]
 NullIfEmpty = Annotated[str | None, BeforeValidator(lambda text: text or None)]
+NullIfRoutine = Annotated[str | None, BeforeValidator(lambda by: None if is_routine(by) else by)]
 # The states of an instance, with the two that the ledger stores as flags. The name is that in the OpenAPI document.
 ShownState = StrEnum("InstanceState", [*InstanceState, SLEEPING, PAUSED])  # type: ignore[misc]
 

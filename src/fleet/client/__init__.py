@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from fleet.client.instances import Accepted, AcceptedGroup, DiskChange, InstanceChanges, InstanceFields
     from fleet.client.records import (
         AdoptedDefinition,
+        AuditEvent,
         Block,
         Ceilings,
         Claim,
@@ -104,6 +105,7 @@ __all__ = [
     "AmbiguousName",
     "ApiError",
     "ApiTooOld",
+    "AuditEvent",
     "Block",
     "Ceilings",
     "ChangedMeanwhile",

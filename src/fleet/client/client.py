@@ -7,6 +7,10 @@ from typing import TYPE_CHECKING, Any
 from fleet.client.session import Session
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from typing import Unpack
+
+    from fleet.client.events import AuditSearch
     from fleet.client.images import Images
     from fleet.client.instances import Instances, Operations
     from fleet.client.leftovers import Leftovers
@@ -15,7 +19,7 @@ if TYPE_CHECKING:
     from fleet.client.networks import Networks
     from fleet.client.nodes import Nodes, Tasks
     from fleet.client.quotas import Quotas
-    from fleet.client.records import Permissions, Status
+    from fleet.client.records import AuditEvent, Permissions, Status
     from fleet.client.snapshot_policies import SnapshotPolicies
     from fleet.client.snapshots import Snapshots
 
@@ -124,6 +128,12 @@ class Client(Session):
         from fleet.client.records import Status
 
         return Status.of(self.get("/status"))
+
+    def audit(self, name: str | None = None, **search: "Unpack[AuditSearch]") -> "Iterator[AuditEvent]":
+        """Yield the audit log, newest first. `name` is that of any object, also a deleted one. Admin only."""
+        from fleet.client.events import audit_events
+
+        return audit_events(self, name, search)
 
     def mute(self, condition_id: str, seconds: int) -> None:
         """Send no message about a condition for that long; 0 ends the mute. Admin only."""

@@ -147,6 +147,7 @@ class Instance(Record):
     waiting: Waiting | None
     created_at: datetime
     updated_at: datetime
+    created_by: str | None = None
     actions: dict[str, str | None] = field(default_factory=dict)  # only from `get`; None: accepted, or the reason
 
     @property
@@ -279,6 +280,14 @@ class Event(Record):
 
 
 @dataclass(frozen=True, kw_only=True)
+class AuditEvent(Event):
+    object_type: str
+    object_id: str
+    instance_name: str | None
+    by: str | None
+
+
+@dataclass(frozen=True, kw_only=True)
 class Operation(Record):
     uuid: str
     kind: str
@@ -301,6 +310,7 @@ class Operation(Record):
     shutdown_seconds: int = 0
     power_cut: bool = False
     requested_kind: str = ""
+    requested_by: str | None = None
     throttle_percent: int = 0
     max_pause_seconds: int | None = None
     warnings: list[str] = field(default_factory=list, hash=False)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any, ClassVar, Self
 
@@ -85,7 +85,7 @@ class Growth:
     @classmethod
     def of(cls, other: Growth, **changes: Any) -> Self:
         """Convert another kind of growth to this one."""
-        return cls(**{field.name: getattr(other, field.name) for field in fields(Growth)} | changes)
+        return cls(**{one.name: getattr(other, one.name) for one in fields(Growth)} | changes)
 
     @property
     def needs(self) -> tuple[Need, ...]:
@@ -216,6 +216,7 @@ class SettleCharge:
 class ReleaseCharges:
     instance_uuid: str
     about: Mapping[str, Any]  # added to the event of each released charge
+    by: Actor = field(kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)

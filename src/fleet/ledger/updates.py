@@ -37,6 +37,7 @@ from fleet.ledger.plan import Outdated, Rollback
 from fleet.ledger.records import cdroms, events, instances, operations
 from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.events import Event
+from fleet.ledger.records.history import former_names
 from fleet.ledger.records.instance_queries import instance_names, watches
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.snapshots import snapshot_policies, snapshot_schedules, unsaved_guests
@@ -475,6 +476,10 @@ def _write(conn: Connection, result: UpdateResult, new_events: Sequence[Event]) 
     batch = Batch(conn)
     protection = {"protected": after.protected, "protected_by": after.protected_by}
     WRITE.into(batch, protection, uuid=after.uuid, name=after.name, request=to_json(after.request))
+    if "name" in result.changed:
+        former_names.KEEP.into(
+            batch, uuid=after.uuid, namespace=after.namespace, name=result.before.name, is_last=False
+        )
     if "tags" in result.changed:
         DELETE_TAGS.into(batch, uuid=after.uuid)
         for tag, value in after.tags.items():

@@ -43,6 +43,11 @@ SENTENCES: Final[Mapping[str, Sentence]] = {
     "default changed": "With the fleet, the default of {key|a setting} has changed[ from {old}][ to {new}]",
     "image added": "The image[ {image}] was added",
     "image removed": "The image[ {image}] was removed",
+    "image file uploaded": "The file[ {sha256}] was uploaded for an image",
+    "backtest started": "A back-test was started",
+    "backtest cancelled": "A back-test was cancelled",
+    "test notification requested": "A test message to all targets was requested",
+    "maintenance resumed": "The maintenance was resumed[ after wave {wave}]",
     "leftover purge requested": "The purge of the leftover[ {path}] was requested",
     "leftover purged": "The leftover[ {path}] was purged",
     "network created": "The network[ {name}] was created",
@@ -66,6 +71,16 @@ SENTENCES: Final[Mapping[str, Sentence]] = {
         "{phrase|Sign-ins} are held back after[ {failures}] failed attempts[ within {window_seconds:duration}]",
         "budget",
         {"tokens": "Invalid tokens"},
+    ),
+    "instance create refused": "The create of the instance[ {name}] was refused[ as {code}]",
+    "snapshot import begun": "The import of the snapshot[ {name}] began",
+    "snapshot file uploaded": either(
+        "disk",
+        "The disk[ {disk}] of the snapshot[ {name}] was uploaded",
+        "The UEFI variables of the snapshot[ {name}] were uploaded",
+    ),
+    "signed in": either(
+        "key", "The key[ {key}] signed in[ from {address}]", "{person|A person} signed in[ from {address}]"
     ),
     # People
     "identity provider set": either(

@@ -170,6 +170,12 @@ SENTENCES: Final[Mapping[str, Sentence]] = {
         "The guest stays off, because it crashed again after {count|each restart}", "attempts", "restart"
     ),
     # Console and screen
+    "console log read": "The console log was read",
+    "user data read": "The user data was read",
+    "definition read": "The libvirt definition was read",
+    "snapshot downloaded": "The disk[ {disk}] of the snapshot[ {name}] was downloaded",
+    "snapshot copied to another instance": "The snapshot[ {name}] was copied into another instance[, {instance}]",
+    "snapshot verification requested": "The verification of the snapshot[ {name}] was requested",
     "console attached": "The serial console was opened",
     "console detached": with_phrase(
         "The serial console was closed[ after {seconds:duration}][: {phrase}]", "reason", _DETACHMENTS

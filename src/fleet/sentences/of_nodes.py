@@ -100,6 +100,7 @@ def _inventory_changed(payload: Payload) -> str:
 
 SENTENCES: Final[Mapping[str, Sentence]] = {
     "node registered": "The node was registered",
+    "node sample published": "A sample was published in place of the node",
     "node updated": with_changes("The node was changed[: {changes}]", "old", "new"),
     "node removed": either(
         "certificates_revoked",

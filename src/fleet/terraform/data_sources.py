@@ -35,6 +35,7 @@ INSTANCE: Final[Mapping[str, TfType]] = {
     "custom_resources": NUMBER_MAP,
     "protected": BOOLEAN,
     "protected_by": TEXT,
+    "created_by": TEXT,
 }
 IMAGE: Final[Mapping[str, TfType]] = {
     **dict.fromkeys(("id", "name", "format", "arch", "firmware", "sha256", "created_at"), TEXT),

@@ -49,7 +49,7 @@ def test_every_action_is_found_by_actor(served: Served, admin: As, operator: tup
     caller.delete("/admin/config/SCHEDULER_DEMAND_DECAY_SECONDS")
     caller.delete(f"/nodes/{node}")
 
-    found = trail(admin, f"by={actor}&newest_first=false&limit=2")
+    found = trail(admin, f"by={actor}&acts=true&newest_first=false&limit=2")
 
     assert [(one["object_type"], one["message"]) for one in found] == [
         ("node", "node registered"),
@@ -96,7 +96,7 @@ def test_trail_is_filtered_by_object_message_level_and_age(
 
     assert [one["id"] for one in every] == sorted((one["id"] for one in every), reverse=True)
     assert len(acts) < len(every)
-    assert {one["message"] for one in acts} == {"node registered", "node scheduling changed"}
+    assert {one["message"] for one in acts} == {"node registered", "node sample published", "node scheduling changed"}
     assert len(trail(admin, f"{of_node}&message=node%20sched*")) == 1
     assert trail(admin, f"{of_node}&level=error") == []
     assert len(trail(admin, f"{of_node}&since_seconds=3600")) == len(every)
@@ -135,7 +135,7 @@ def test_ctl_lists_newest_first_with_actor_and_old_and_new_values(
 
     lines = mine.out.splitlines()
     assert lines[0].split() == ["at", "by", "object", "message", "change"]
-    assert len(over_http) == 3
+    assert len(over_http) == 4
     assert (same[0].count("node scheduling changed"), none) == (1, "no events")
     assert all(actor in line for text in same[1:] for line in text.splitlines()[1:3])
     assert "region: - to north; max_instances: - to 3" in lines[1]
@@ -144,6 +144,7 @@ def test_ctl_lists_newest_first_with_actor_and_old_and_new_values(
     assert [one["message"] for one in printed["items"]] == [
         "node updated",
         "node scheduling changed",
+        "node sample published",
         "node registered",
     ]
     assert len(every["items"]) > len(printed["items"])

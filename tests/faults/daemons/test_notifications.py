@@ -8,6 +8,7 @@ import pytest
 
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.records.control_plane import conditions, leases, outbox, reconcilers
+from fleet.model.access.actor import FLEET
 from fleet.services.notifications import outage_watch, target_tests
 from tests.servers import wait_until
 from tests.support.ledger.fleet_setup import rows
@@ -65,7 +66,7 @@ def test_next_leader_delivers_what_the_killed_leader_has_queued(tmp_path, mariad
 
         wait(lambda: stuck.requests, "the open troubles, for the target that only the next leader has")
 
-        target_tests.start(rig.db, "t1")
+        target_tests.start(rig.db, "t1", by=FLEET)
         wait(lambda: len(stuck.requests) > 1 and "[fleet] test from c2" in webhook.titles, "the test")
         second.terminate()
         assert second.wait(20) == 0  # a send may take 45 s

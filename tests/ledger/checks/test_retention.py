@@ -12,6 +12,7 @@ from sqlalchemy import Connection
 from fleet.ledger.capacity.cluster import now_us
 from fleet.ledger.checks import retention
 from fleet.ledger.db.database import Database
+from fleet.ledger.db.statements import Sql
 from fleet.ledger.records import events
 from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.history import decisions, usage
@@ -65,6 +66,7 @@ def test_recent_rows_are_kept(db: Database) -> None:
         "decision_bases": 0,
         "events": 0,
         "instances": 0,
+        "audit_entries": 0,
         "idempotency_keys": 0,
         "expired_keys": 0,
         "tasks": 0,
@@ -140,6 +142,7 @@ def test_retention_does_not_wait_for_rows_locked_by_admission(maria: Database, m
             "decision_bases": 0,
             "events": 1,
             "instances": 0,
+            "audit_entries": 0,
             "idempotency_keys": 0,
             "expired_keys": 0,
             "tasks": 0,
@@ -169,7 +172,7 @@ def test_backlog_is_deleted_over_several_sweeps_oldest_first(db: Database, monke
     monkeypatch.setattr(retention, "BATCH", 10)
     monkeypatch.setattr(retention, "BATCHES_MAX", 5)
     assert _old_events(db, 7) == 128
-    lease, config = _lease(db), ClusterConfig()
+    lease, config = _lease(db), ClusterConfig(audit_retention_days=36_500)
     oldest = fleet_setup.rows(db, "SELECT id FROM events ORDER BY at LIMIT 1")[0]["id"]
 
     swept = [retention.sweep(db, lease, config) for _ in range(3)]
@@ -190,16 +193,18 @@ def test_creates_continue_while_event_backlog_is_deleted(
     lease, forget = _lease(maria), retention._delete_events
     made: list[Created] = []
 
-    def deleting(conn: Connection, binds: dict[str, Any]) -> int:
+    def deleting(select: Sql, conn: Connection, binds: dict[str, Any]) -> int:
         """Delete a batch and run a create under its locks: the create either finishes or is refused because of them."""
-        gone = forget(conn, binds)
+        gone = forget(select, conn, binds)
+        if not gone:
+            return 0
         outcome = Other(mariadb_ledger_url, lambda db: create(process(db))).result()
         assert isinstance(outcome, Created), outcome
         made.append(outcome)
         return gone
 
     monkeypatch.setattr(retention, "_delete_events", deleting)
-    swept = [retention.sweep(maria, lease, ClusterConfig())["events"] for _ in range(3)]
+    swept = [retention.sweep(maria, lease, ClusterConfig(audit_retention_days=36_500))["events"] for _ in range(3)]
 
     assert (swept, _left(maria)) == ([1500, 1500, 1096], 0)
     assert len(made) == 9

@@ -623,7 +623,7 @@ def backed_up(db: Database, folder: Path) -> None:
     source = catalogue.find(db, "lost", None)
     for _ in ("damaged", "repaired"):
         flip_a_bit(store.path_of(source, "disk"))
-        verification.request(ctx, source, is_admin=True)
+        verification.request(ctx, source, is_admin=True, by=FLEET)
         Verifier(replace(ctx, sleep=lambda _seconds: None)).work_off()
     fleet_setup.execute(db, "UPDATE disk_snapshots SET rotating = 1 WHERE name = 'lost'")
     keep_for(db, source, ["data"])
@@ -633,7 +633,7 @@ def backed_up(db: Database, folder: Path) -> None:
         name="in", namespace=source.namespace, cpus=1, memory_mb=64, arch="amd64", firmware=source.firmware
     )
     full = catalogue.find(db, "deleted", None)
-    begun = imports.begin(ctx, wanted, full.disks, full.disk_contents)
+    begun = imports.begin(ctx, wanted, full.disks, full.disk_contents, by=FLEET)
     with store.open(full, "disk") as file:
         store.upload_path(begun.uuid, "disk", full.sha256).write_bytes(file.read())
     catalogue.delete(ctx, imports.complete(ctx, begun, by="system/admin"), by="system/admin")

@@ -214,9 +214,9 @@ def test_actor_filter_uses_index(db: Database, monkeypatch: pytest.MonkeyPatch) 
             page = events.search(db, wanted, newest_first=newest_first)
             assert (len(page.events), page.next_cursor) == (1 if wanted.by == "ci/a" else 2, None)
         for plan in (
-            explained(db, events.MATCHING[newest_first]),
-            explained(db, events.MATCHING[newest_first], message="m"),
-            explained(db, events.SCAN_END[newest_first]),
+            explained(db, events.MATCHING["actor", newest_first]),
+            explained(db, events.MATCHING["actor", newest_first], message="m"),
+            explained(db, events.SCAN_END["actor", newest_first]),
         ):
             assert "ix_events_done_by_id" in plan, plan
             assert "filesort" not in plan, plan

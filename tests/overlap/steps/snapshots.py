@@ -93,7 +93,7 @@ def limit_snapshots(world, size_gb):
 
 @step(0, choices.snapshots, is_optional=False)
 def verify_snapshot(world, source):
-    verification.request(world.ctx, snapshot_named(world, source), is_admin=True)
+    verification.request(world.ctx, snapshot_named(world, source), is_admin=True, by=FLEET)
     Verifier(replace(world.ctx, sleep=lambda _seconds: None)).work_off()
 
 

@@ -141,7 +141,7 @@ def test_each_file_is_read_once_a_week(site: Outage, guest: Guest, read: list[Pa
 def test_requests_share_their_files_and_survive_a_restart(site: Outage, guest: Guest, read: list[Path]) -> None:
     snapshots = [guest.take() for _ in range(3)]
     for snapshot in snapshots:
-        verification.request(site.context, snapshot, is_admin=True)
+        verification.request(site.context, snapshot, is_admin=True, by=FLEET)
 
     stopping = Verifier(replace(site.context, sleep=lambda _seconds: len(read) == 3 and stopping.stop()))
     stopping.work_off()
@@ -155,7 +155,7 @@ def test_outage_of_the_ledger_does_not_begin_a_file_again(
     site: Outage, guest: Guest, read: list[Path], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     snapshot = guest.take()
-    verification.request(site.context, snapshot, is_admin=True)
+    verification.request(site.context, snapshot, is_admin=True, by=FLEET)
     monkeypatch.setattr(verifier, "RENEW_SECONDS", 0.0)
     failures = [DatabaseUnavailable("a failover")] * 3
     renew = leases.renew
@@ -179,7 +179,7 @@ def test_reading_keeps_to_the_rate_and_to_the_lease(site: Outage, guest: Guest, 
     site.context.configuration.forget()
     pauses = []
     ctx = replace(site.context, elapsed=lambda: 0.0, sleep=pauses.append)
-    verification.request(ctx, snapshot, is_admin=True)
+    verification.request(ctx, snapshot, is_admin=True, by=FLEET)
 
     other = leases.acquire(site.db, verifier.LEASE, "other host", 3600)
     Verifier(ctx).work_off()
@@ -196,7 +196,7 @@ def test_store_that_vanishes_or_fails_is_no_damage(
 ) -> None:
     snapshot = guest.take("only")
     folder = store_of(site).folder
-    verification.request(site.context, snapshot, is_admin=True)
+    verification.request(site.context, snapshot, is_admin=True, by=FLEET)
 
     def unmount(_seconds: float) -> None:
         if not (tmp_path / "away").exists():

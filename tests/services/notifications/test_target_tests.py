@@ -3,6 +3,7 @@ import pytest
 from fleet.config.notify_file import NotifyFile
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.records.control_plane import outbox, reconcilers
+from fleet.model.access.actor import FLEET
 from fleet.model.conditions.condition import Severity
 from fleet.model.conditions.notification import Message, NotifyTarget
 from fleet.model.conditions.notify_lines import LineProblem
@@ -26,7 +27,7 @@ def test_each_host_has_an_answer(db):
     reconcilers.mark_notifying(db, "down")
     reconcilers.mark_notifying(db, "good")
 
-    assert target_tests.start(db, "t1").waiting_for == ["empty", "good", "old"]
+    assert target_tests.start(db, "t1", by=FLEET).waiting_for == ["empty", "good", "old"]
     answer(db, "good", NotifyFile(TARGETS, [LineProblem(3, "bad")]))
     answer(db, "empty", NotifyFile())
     db.unit(lambda conn: AGE.run(conn, seconds=61))
@@ -48,7 +49,7 @@ def test_accepted_test_ends_the_pauses_of_its_target(db):
     for row in outbox.undelivered(db):
         db.unit(lambda conn, row=row: outbox.begin_attempt(conn, row, pause_seconds=600))
 
-    target_tests.start(db, "t1")
+    target_tests.start(db, "t1", by=FLEET)
     answer(db, "c1", NotifyFile(TARGETS))
 
     assert [row.queue for row in outbox.undelivered(db) if row.wait_us > 0] == ["json-2"]
@@ -56,9 +57,9 @@ def test_accepted_test_ends_the_pauses_of_its_target(db):
 
 def test_next_test_removes_the_old_rows(db):
     reconcilers.announce(db, "c1")
-    target_tests.start(db, "t1")
+    target_tests.start(db, "t1", by=FLEET)
     db.unit(lambda conn: AGE.run(conn, seconds=3601))
-    target_tests.start(db, "t2")
+    target_tests.start(db, "t2", by=FLEET)
 
     with pytest.raises(NoSuch):
         target_tests.read(db, "t1")
@@ -66,4 +67,4 @@ def test_next_test_removes_the_old_rows(db):
 
 def test_fleet_without_a_reconciler_is_refused(db):
     with pytest.raises(Conflict, match="no reconciler"):
-        target_tests.start(db, "t1")
+        target_tests.start(db, "t1", by=FLEET)

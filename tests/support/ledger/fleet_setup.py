@@ -259,7 +259,7 @@ def deletion(instance: str) -> Plan:
     """The deletion of an instance in any state."""
     gone = InstanceChange(uuid=instance, states={InstanceState.DELETING}, to_state=InstanceState.DELETED, optional=True)
     deleting = InstanceChange(uuid=instance, states=DELETABLE, to_state=InstanceState.DELETING, optional=True)
-    return Plan(charge=ReleaseCharges(instance, {}), changes=(deleting, gone))
+    return Plan(charge=ReleaseCharges(instance, {}, by=FLEET), changes=(deleting, gone))
 
 
 def settle(db: Database, instance: str) -> bool:

@@ -100,7 +100,7 @@ def flip_a_bit(path: Path) -> None:
 
 def verify(site: Outage, *snapshots: DiskSnapshot) -> None:
     for snapshot in snapshots:
-        verification.request(site.context, snapshot, is_admin=True)
+        verification.request(site.context, snapshot, is_admin=True, by=FLEET)
     Verifier(site.context).work_off()
 
 

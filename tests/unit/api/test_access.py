@@ -7,18 +7,16 @@ from pathlib import Path
 
 import httpx
 import pytest
-from fastapi.routing import APIWebSocketRoute
-from starlette.responses import Response
-from starlette.routing import BaseRoute, Route
+from starlette.routing import Route
 from starlette.testclient import TestClient, WebSocketDenialResponse
 
 from fleet.api.access import needs
 from fleet.api.app import application
 from fleet.api.routers import health
 from fleet.api.routing import make_router
-from fleet.api.shakenfist.routes import router as shakenfist
 from fleet.model.access.permissions import Permission
 from tests.support.api.api_client import admin_on_sqlite
+from tests.support.api.routes import all_routes, names_of
 from tests.support.api.served import METRICS, As
 
 EXPECTED = tomllib.loads(Path(__file__).with_name("access.toml").read_text())
@@ -79,15 +77,6 @@ def tokens(admin: As) -> Tokens:
     return {caller: {"Authorization": f"Bearer {token}"} for caller, token in found.items()}
 
 
-def names_of(route: BaseRoute) -> set[str]:
-    if isinstance(route, APIWebSocketRoute):
-        return {f"WS {route.path}"}
-    is_web_file = isinstance(route.endpoint, Response) and Path(route.path).suffix and route.path != "/app.js"
-    if is_web_file or route.path == "/sf/{rest:path}":  # the latter only leads to the routes of /sf, or says why not
-        return set()
-    return {f"{method.replace('HEAD', 'GET')} {route.path}" for method in route.methods}
-
-
 def answer_to(client: TestClient, route: str, headers: dict[str, str], body: dict) -> httpx.Response:
     method, template = route.split()
     path = re.sub(r"\{.*?\}", "n1", template.replace("{uuid}", ABSENT))
@@ -105,7 +94,7 @@ def admitted(client: TestClient, tokens: Tokens, route: str, body: dict) -> set[
 
 
 def test_each_route_has_one_line() -> None:
-    served = {name for route in (*application("test").routes, *shakenfist.routes) for name in names_of(route)}
+    served = {name for route in all_routes() for name in names_of(route)}
 
     listed = [route for routes in EXPECTED["routes"].values() for route in routes]
 

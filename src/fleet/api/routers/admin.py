@@ -30,7 +30,6 @@ from fleet.api.schemas import (
     source,
 )
 from fleet.ledger.checks.verify import verify
-from fleet.ledger.records import short_ids
 from fleet.ledger.records.history import audit_names
 from fleet.model.access.permissions import Permission
 from fleet.model.body_problems import StrictModel
@@ -45,7 +44,20 @@ from fleet.services.monitoring import hardware_map, overview, views
 from fleet.services.runtime import cluster_config
 
 router = make_router("admin", "/admin")
-ObjectType = Literal["instance", "node", "namespace", "claim", "cluster"]
+ObjectType = Literal[
+    "instance",
+    "node",
+    "namespace",
+    "claim",
+    "cluster",
+    "snapshot",
+    "key",
+    "person",
+    "group",
+    "image",
+    "network",
+    "setting",
+]
 
 
 class ResourceTotals(ResponseModel):
@@ -229,7 +241,7 @@ class AuditEventAnswer(EventAnswer):
     instance_name: str | None = Field(
         None, description="`NAMESPACE/NAME`, also of a deleted instance; in `system`, `NAME`"
     )
-    by: str | None = source("payload.by", None, "the caller; null for an automatic event")
+    by: str | None = source("payload.by", None, "the author; null for what fleet does on its own")
 
 
 class AuditSearch(EventSearch):
@@ -237,14 +249,18 @@ class AuditSearch(EventSearch):
     object_id: str | None = Field(
         None,
         min_length=1,
-        max_length=127,
-        description="only this name or uuid, also of a setting, network, image or key; it may be deleted, "
-        "and an instance or a key may be written `NAMESPACE/NAME`",
+        max_length=255,
+        description="only this name or uuid, also a former one or that of a deleted object; "
+        "it may be written `NAMESPACE/NAME`",
     )
     by: str | None = Field(
-        None, min_length=1, max_length=255, description="only this caller, key name, `namespace/` or `prefix*`"
+        None, min_length=1, max_length=255, description="only this author, key name, person, `namespace/` or `prefix*`"
     )
-    acts: bool = Field(False, serialization_alias="has_by", description="only events that name a caller")
+    acts: bool = Field(
+        False,
+        serialization_alias="has_by",
+        description="only events with an author; sign-ins only if `message` names them",
+    )
 
 
 class ConfigAnswer(ResponseModel):
@@ -408,12 +424,7 @@ def reset_config(
 @needs(Permission.READ_CLUSTER)
 def list_events(ctx: ContextDep, search: Annotated[AuditSearch, Query()]) -> Page[AuditEventAnswer]:
     """Search the cluster's audit trail. A page may be short or empty and still have a `next_cursor`."""
-    if search.object_type == "claim" and search.object_id:
-        search.object_id = short_ids.whole_id(ctx.database, "claim", search.object_id) or search.object_id
-    named = audit_names.instances_named(ctx.database, search.object_id) if search.object_id else []
-    parts = audit_names.parts_named(ctx.database, search.object_id or "", is_instance=bool(named))
-    actors = audit_names.actors_named(ctx.database, search.by or "")
-    page = search.stored(ctx, AuditEventAnswer, named_instances=named, named_parts=parts, named_actors=actors)
+    page = search.matching(ctx, AuditEventAnswer, audit_names.resolved(ctx.database, search.filter()))
     uuids = {event.object_id for event in page.items if event.object_type == "instance"}
     names = audit_names.by_uuid(ctx.database, uuids)
     items = [event.model_copy(update={"instance_name": names.get(event.object_id)}) for event in page.items]

@@ -49,7 +49,7 @@ from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
 from fleet.services.access.names import matches
 from fleet.services.base.context import Context
-from fleet.services.disk_snapshots import catalogue, reading, verification
+from fleet.services.disk_snapshots import audit_entries, catalogue, reading, verification
 from fleet.services.disk_snapshots.sharing import ANNOUNCE_SECONDS
 from fleet.services.disk_snapshots.store import DiskSnapshotStore
 from fleet.services.operations.snapshots.restore import restore_instance
@@ -335,7 +335,8 @@ async def verify_snapshot(
     found = await run_sync(find_snapshot, ctx, caller, snapshot, namespace)
     catalogue.require_ready(found)
     await run_sync(
-        partial(verification.request, ctx, found, is_admin=caller.may(Permission.EXCEED_LIMITS)), limiter=_requests
+        partial(verification.request, ctx, found, by=caller.by, is_admin=caller.may(Permission.EXCEED_LIMITS)),
+        limiter=_requests,
     )
     request.app.state.verifier.wake()
     return await run_sync(show_snapshot, ctx, caller, found.uuid)
@@ -383,6 +384,7 @@ async def export_snapshot(
         problem = f"snapshot {found.name} holds only the changes since an earlier one"
         raise Conflict(f"{problem}, and this download cannot join them; use `fleet snapshot export`", state="increment")
     store = DiskSnapshotStore(ctx.settings)
+    await run_sync(audit_entries.record_download, ctx.database, found, disk, caller.by)
     file = await run_sync(reading.open_whole, ctx.database, store, found, disk, limiter=_exports)
     response = streamed(Download(file, content.size_bytes), _exports)
     stem = f"{found.name}-{disk}" if found.holds_data_disks else found.name
@@ -395,8 +397,10 @@ async def export_snapshot(
 def list_files(
     ctx: ContextDep, caller: CallerDep, snapshot: Reference, namespace: InNamespace = None, disk: HeldDiskName = ROOT
 ) -> DiskFilesAnswer:
-    """List the stored files that make up one disk of a snapshot."""
-    files = reading.files_of(ctx.database, _find_holding(ctx, caller, snapshot, namespace, disk), disk)
+    """List the stored files that make up one disk of a snapshot. The audit log counts this as a new download."""
+    found = _find_holding(ctx, caller, snapshot, namespace, disk)
+    files = reading.files_of(ctx.database, found, disk)
+    audit_entries.record_download(ctx.database, found, disk, caller.by)
     chain = [StoredFileAnswer.of(file) for file in files.chain]
     return DiskFilesAnswer(chain=chain, sums=files.sums and StoredFileAnswer.of(files.sums))
 
@@ -426,6 +430,7 @@ async def read_file(
     span = range(offset, offset + count)
     read = partial(reading.read_range, ctx.database, store, found, disk_name=disk, file_id=file, span=span)
     content = await run_sync(read, limiter=_exports)
+    await run_sync(audit_entries.record_range, ctx.database, found, disk, caller.by)
     if file != SUMS_ID and request.headers.get("user-agent", "").startswith(_REFUSES_MARKS):
         content = increment_mark.unmarked(content, offset)
     return Response(content, media_type=BINARY)

@@ -4,13 +4,14 @@ import json
 from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, TypeVar
 
 from fastapi import Query
-from pydantic import BeforeValidator, Field, computed_field
+from pydantic import AfterValidator, BeforeValidator, Field, computed_field
 
 from fleet.api.paging import NUMBER, POSITION, Page, Paging
 from fleet.api.schemas import ResponseModel, Timestamp, source
 from fleet.api.tag_view import TagView
 from fleet.ledger.records import events
 from fleet.ledger.records.events import EventFilter
+from fleet.model.base.timestamps import period_of
 from fleet.sentences.events import is_routine, sentence_of
 from fleet.services.access.caller import Caller
 from fleet.services.base.context import Context
@@ -21,6 +22,14 @@ Level = Literal["info", "warning", "error"]
 # Rendered events contain Decimals, which pydantic would serialize as strings.
 Payload = Annotated[dict[str, Any], BeforeValidator(lambda value: json.loads(json.dumps(value, default=float)))]
 A = TypeVar("A", bound=ResponseModel)
+
+
+def _checked_date(text: str) -> str:
+    period_of(text)
+    return text
+
+
+Date = Annotated[str, Field(max_length=40), AfterValidator(_checked_date)]
 
 
 class EventInWords(ResponseModel):
@@ -78,14 +87,21 @@ class EventSearch(Paging):
     message: str | None = Field(None, min_length=1, max_length=255, description="only this message, or `prefix*`")
     since_seconds: int | None = Field(None, ge=0, le=SECONDS_MAX, description="maximum age, by the database's clock")
     until_seconds: int | None = Field(None, ge=0, le=SECONDS_MAX, description="minimum age")
+    since: Date | None = Field(None, description="from this date or ISO 8601 time on; without a zone, UTC")
+    until: Date | None = Field(None, description="up to this time, or to the end of this date")
 
     def filter(self, **conditions: Any) -> EventFilter:
-        given = self.model_dump(exclude={"limit", "cursor", "newest_first"}, exclude_none=True, by_alias=True)
-        return EventFilter(**given, **conditions)
+        paging = {"limit", "cursor", "newest_first"}
+        given = self.model_dump(exclude={*paging, "since", "until"}, exclude_none=True, by_alias=True)
+        since_us = period_of(self.since).first_us if self.since else None
+        until_us = period_of(self.until).last_us if self.until else None
+        return EventFilter(**given, **conditions, since_us=since_us, until_us=until_us)
 
     def stored(self, ctx: Context, model: type[A], **conditions: Any) -> Page[A]:
+        return self.matching(ctx, model, self.filter(**conditions))
+
+    def matching(self, ctx: Context, model: type[A], wanted: EventFilter) -> Page[A]:
         """Search the stored events. A page may be short or empty and still have a `next_cursor`."""
-        wanted = self.filter(**conditions)
         found = events.search(
             ctx.database, wanted, limit=self.limit, newest_first=self.newest_first, cursor=self.number()
         )

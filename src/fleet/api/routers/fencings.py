@@ -10,7 +10,7 @@ from fleet.api.id_paths import IdPath, resolve_id
 from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors
 from fleet.api.routing import make_router
-from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp
+from fleet.api.schemas import NullIfEmpty, NullIfRoutine, ResponseModel, Timestamp
 from fleet.ledger.nodes import fencings
 from fleet.model.access.permissions import Permission
 from fleet.model.body_problems import StrictModel
@@ -41,7 +41,7 @@ class FencingAnswer(ResponseModel):
     reason: NullIfEmpty
     power: Power | None = Field(description="what the agent read last")
     task_id: str | None = Field(description="the evacuation that an automatic fencing started")
-    by: NullIfEmpty
+    by: NullIfRoutine
     created_at: Timestamp
     finished_at: Timestamp | None
 

@@ -29,7 +29,9 @@ from fleet.api.problems import errors, problem
 from fleet.api.protocol import UPLOAD
 from fleet.api.routing import make_router
 from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, json_response, source
+from fleet.ledger.records import events
 from fleet.ledger.records import images as ledger
+from fleet.ledger.records.events import Event
 from fleet.model.access.permissions import Permission
 from fleet.model.body_problems import StrictModel
 from fleet.model.capacity.resources import AMOUNT_MAX
@@ -242,7 +244,7 @@ def remove_image(
     openapi_extra={"requestBody": {"required": True, **_FILE}},
 )
 @needs(Permission.MANAGE_CLUSTER)
-async def upload_file(request: Request, ctx: ContextDep, sha256: DigestPath) -> FileAnswer:
+async def upload_file(request: Request, ctx: ContextDep, caller: CallerDep, sha256: DigestPath) -> FileAnswer:
     """Upload a file for `POST /images`. Until then it is a leftover. An upload can be repeated.
 
     The file of an image that was added by URL becomes the API's copy at once.
@@ -253,6 +255,8 @@ async def upload_file(request: Request, ctx: ContextDep, sha256: DigestPath) -> 
     if not await run_sync(store.renew, sha256, limiter=_files):
         declared = request.headers.get("content-length", "0")
         await _receive(request, store, sha256, int(declared) if declared.isdecimal() else 0)
+        event = Event("cluster", "images", "image file uploaded", {"sha256": sha256}, by=caller.by)
+        await run_sync(events.store, ctx.database, event)
     return FileAnswer(sha256=sha256, size_bytes=store.path(sha256).stat().st_size)
 
 

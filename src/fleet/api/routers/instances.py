@@ -39,6 +39,8 @@ from fleet.api.tag_view import TagView
 from fleet.api.throttles import ConsoleThreads, CpuThrottle
 from fleet.ledger.networks import unknown_guests
 from fleet.ledger.records import instances
+from fleet.ledger.records.events import Event
+from fleet.ledger.records.history import repeated_events
 from fleet.ledger.records.instance_queries.instance_search import InstanceFilters, Position
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.snapshots import snapshot_policies, unsaved_guests
@@ -497,6 +499,9 @@ async def console(
     async with threads.lookups.hold(caller.namespace):
         view = await run_sync(visible_instance, ctx, caller, uuid)
     text = await threads.run(caller.namespace, view.node, partial(node_queries.read_console, ctx, view, offset, limit))
+    await run_sync(
+        repeated_events.record, ctx.database, [Event("instance", view.uuid, "console log read", {}, by=caller.by)]
+    )
     return ConsoleAnswer.of(text)
 
 

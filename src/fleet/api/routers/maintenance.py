@@ -181,7 +181,7 @@ def proceed_with_node(ctx: ContextDep, caller: CallerDep, name: Name) -> Mainten
 @router.post("/resume", operation_id="maintenance_resume", responses=errors(404))
 @needs(Permission.MANAGE_CLUSTER)
 @takes_dry_run
-def resume_maintenance(ctx: ContextDep) -> MaintenanceAnswer:
+def resume_maintenance(ctx: ContextDep, caller: CallerDep) -> MaintenanceAnswer:
     """End the pause after a wave. This is safe to repeat."""
-    maintenance.resume(ctx)
+    maintenance.resume(ctx, by=caller.by)
     return _answer(maintenance.latest(ctx))

@@ -21,6 +21,8 @@ from fleet.api.routing import make_router
 from fleet.api.schemas import NO_STORE, NullIfEmpty, ResponseModel, Timestamp, source
 from fleet.ledger.nodes import blocks, kept_devices, maintenance_nodes, node_registry
 from fleet.ledger.nodes.node_registry import NodeView
+from fleet.ledger.records.events import Event
+from fleet.ledger.records.history import repeated_events
 from fleet.model.access.permissions import Permission
 from fleet.model.body_problems import StrictModel
 from fleet.model.capacity.resources import Amounts, Limits
@@ -370,12 +372,15 @@ def publish_sample(ctx: ContextDep, caller: CallerDep, name: Name, body: SampleB
     """Publish a sample as `sf-resources` does, which updates limits, load and state. For the admin or that node."""
     try:
         ctx.configuration.forget()  # a cached ratio would undo the limits that `set-config` has just published
-        return node_answer(nodes.publish(ctx.database, name, body, ctx.configuration()))
+        node = nodes.publish(ctx.database, name, body, ctx.configuration())
     except Conflict as error:
         if not caller.node:
             raise
         # The original error names another node and its instances.
         raise Conflict("another node has GPUs that this sample names", gpus=error.extra.get("gpus", [])) from None
+    if not caller.node:  # a program may stand in for a node, and publish each minute
+        repeated_events.record(ctx.database, [Event("node", name, "node sample published", {}, by=caller.by)])
+    return node_answer(node)
 
 
 @router.post("/{name}/token", operation_id="node_token_create", status_code=201, responses=errors(404, 422))

@@ -47,9 +47,9 @@ class NotificationTestAnswer(ResponseModel):
 
 @router.post("/tests", operation_id="notification_test_start", status_code=202, responses=errors(409))
 @needs(Permission.MANAGE_CLUSTER)
-def start_test(ctx: ContextDep) -> NotificationTestAnswer:
+def start_test(ctx: ContextDep, caller: CallerDep) -> NotificationTestAnswer:
     """Let each control host send a message to each of its targets."""
-    return NotificationTestAnswer.of(target_tests.start(ctx.database, ctx.new_uuid()))
+    return NotificationTestAnswer.of(target_tests.start(ctx.database, ctx.new_uuid(), by=caller.by))
 
 
 @router.get("/tests/{test_id}", operation_id="notification_test_show", responses=errors(404))

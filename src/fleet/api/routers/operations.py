@@ -11,7 +11,7 @@ from fleet.api.id_paths import IdPath, resolve_id
 from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors
 from fleet.api.routing import make_router
-from fleet.api.schemas import ResponseModel, Timestamp
+from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp
 from fleet.api.tag_view import TagView
 from fleet.ledger.records import instances, operations
 from fleet.model.access.permissions import Permission
@@ -43,6 +43,7 @@ class OperationAnswer(ResponseModel):
     attempts: int
     attempts_max: int
     error: str | None
+    requested_by: NullIfEmpty = Field(description="A key, a person, or a part of fleet; null: unknown")
     created_at: Timestamp
     updated_at: Timestamp
     finished_at: Timestamp | None

@@ -17,6 +17,7 @@ from fleet.api.problems import errors
 from fleet.api.routers.disk_snapshots import NewName, SnapshotAnswer, answer_of
 from fleet.api.routing import make_router
 from fleet.api.snapshot_streams import FILE_CONTENT, receive
+from fleet.ledger.records import events
 from fleet.model.access.permissions import Permission
 from fleet.model.base.arch import AMD64, ARM64, effective_arch
 from fleet.model.body_problems import StrictModel
@@ -30,7 +31,7 @@ from fleet.model.snapshots.disk_snapshot import Content
 from fleet.services.access import namespaces
 from fleet.services.access.authentication import Caller
 from fleet.services.base.context import Context
-from fleet.services.disk_snapshots import imports
+from fleet.services.disk_snapshots import audit_entries, imports
 from fleet.services.disk_snapshots.checks import VARIABLES_BYTES_MAX
 
 router = make_router("snapshots", "/snapshot-imports")
@@ -112,7 +113,8 @@ async def begin_import(ctx: ContextDep, caller: CallerDep, body: ImportBody) -> 
         if wanted.firmware is not Firmware.UEFI:
             raise invalid("variables", "need the firmware uefi")
         variables = Content(body.variables.size_bytes, body.variables.sha256)
-    return answer_of(await run_sync(imports.begin, ctx, wanted, disks, contents, variables, limiter=_threads))
+    begin = partial(imports.begin, ctx, wanted, disks, contents, variables, by=caller.by)
+    return answer_of(await run_sync(begin, limiter=_threads))
 
 
 @router.put(
@@ -126,9 +128,15 @@ async def begin_import(ctx: ContextDep, caller: CallerDep, body: ImportBody) -> 
 @needs(Permission.MANAGE_SNAPSHOTS)
 async def upload_disk(request: Request, ctx: ContextDep, caller: CallerDep, uuid: ImportPath, disk: DiskPath) -> None:
     """Send one file of an import, with the size and SHA-256 that were announced."""
-    snapshot = await run_sync(imports.find, ctx.database, str(uuid), caller.scope)
+    await _upload(request, ctx, caller, str(uuid), disk)
+
+
+async def _upload(request: Request, ctx: Context, caller: Caller, uuid: str, disk: str | None) -> None:
+    snapshot = await run_sync(imports.find, ctx.database, uuid, caller.scope)
     upload = await run_sync(imports.ImportUpload, ctx, snapshot, disk, limiter=_threads)
     await receive(request, upload, _threads)  # it keeps its place in the overload guard, which so bounds their number
+    event = audit_entries.event_of(snapshot, "snapshot file uploaded", caller.by, disk=disk)
+    await run_sync(events.store, ctx.database, event)
 
 
 @router.put(
@@ -142,9 +150,7 @@ async def upload_disk(request: Request, ctx: ContextDep, caller: CallerDep, uuid
 @needs(Permission.MANAGE_SNAPSHOTS)
 async def upload_variables(request: Request, ctx: ContextDep, caller: CallerDep, uuid: ImportPath) -> None:
     """Send the UEFI variables of an import, with the size and SHA-256 that were announced."""
-    snapshot = await run_sync(imports.find, ctx.database, str(uuid), caller.scope)
-    upload = await run_sync(imports.ImportUpload, ctx, snapshot, None, limiter=_threads)
-    await receive(request, upload, _threads)
+    await _upload(request, ctx, caller, str(uuid), None)
 
 
 @router.post("/{uuid}/complete", operation_id="snapshot_import_complete", responses=errors(404, 409))

@@ -16,6 +16,8 @@ from fleet.api.schemas import ResponseModel, json_response
 from fleet.api.throttles import CpuThrottle
 from fleet.ledger import takeovers
 from fleet.ledger.plan import Takeover
+from fleet.ledger.records.events import Event
+from fleet.ledger.records.history import repeated_events
 from fleet.model.access.permissions import Permission
 from fleet.model.body_problems import StrictModel
 from fleet.model.request import InstanceRequest
@@ -46,9 +48,11 @@ class TakeoverPreview(ResponseModel):
 
 @router.get("/{uuid}/definition", operation_id="instance_definition", responses=errors(404, 409))
 @needs(Permission.MANAGE_CLUSTER)
-def show_definition(ctx: ContextDep, uuid: InstancePath) -> DefinitionAnswer:
+def show_definition(ctx: ContextDep, caller: CallerDep, uuid: InstancePath) -> DefinitionAnswer:
     """Ask the node for the libvirt definition of an adopted guest."""
-    return DefinitionAnswer.of(adopted_definition(ctx, uuid))
+    definition = adopted_definition(ctx, uuid)
+    repeated_events.record(ctx.database, [Event("instance", uuid, "definition read", {}, by=caller.by)])
+    return DefinitionAnswer.of(definition)
 
 
 @router.post(

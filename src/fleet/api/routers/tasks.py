@@ -12,7 +12,7 @@ from fleet.api.id_paths import IdPath, resolve_id
 from fleet.api.paging import Page, PagingQuery
 from fleet.api.problems import errors
 from fleet.api.routing import make_router
-from fleet.api.schemas import NullIfEmpty, ResponseModel, Timestamp, source
+from fleet.api.schemas import NullIfEmpty, NullIfRoutine, ResponseModel, Timestamp, source
 from fleet.ledger.records.task_state import tasks
 from fleet.model.access.permissions import Permission
 from fleet.model.request import Name
@@ -59,7 +59,7 @@ class TaskAnswer(ResponseModel, extra="allow"):
     node: NullIfEmpty
     state: TaskState
     reason: NullIfEmpty
-    by: NullIfEmpty
+    by: NullIfRoutine
     created_at: Timestamp | None
     deadline_at: Timestamp | None
     finished_at: Timestamp | None

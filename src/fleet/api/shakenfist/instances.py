@@ -23,6 +23,8 @@ from fleet.api.shakenfist import PREFIX, instance_view
 from fleet.api.shakenfist.events import NEWEST, EventOptions, events_response
 from fleet.api.shakenfist.instance_request import CreateBody
 from fleet.api.shakenfist.lists import PAGE, whole_list
+from fleet.ledger.records.events import Event
+from fleet.ledger.records.history import repeated_events
 from fleet.ledger.records.instances import InstanceView
 from fleet.ledger.records.queue import copies
 from fleet.ledger.records.requests import shakenfist_requests
@@ -67,21 +69,32 @@ def find(ctx: Context, caller: Caller, reference: UUID | str, within: Within) ->
     return view
 
 
-def _documents(ctx: Context, caller: Caller, views: Sequence[InstanceView]) -> list[dict[str, Any]]:
+def _documents(
+    ctx: Context, caller: Caller, views: Sequence[InstanceView], *, is_echo: bool = False
+) -> list[dict[str, Any]]:
+    """`is_echo`: the caller has just sent the user data."""
     uuids = [view.uuid for view in views]
     sent = shakenfist_requests.of_instances(ctx.database, uuids)
     waiting = copies.with_waiting_delete(ctx.database, uuids)
     with_user_data = caller.may(Permission.READ_GUEST_DATA)
-    return [
+    documents = [
         instance_view.document(
             view, sent.get(view.uuid), with_user_data=with_user_data, awaits_delete=view.uuid in waiting
         )
         for view in views
     ]
+    read = [view.uuid for view, document in zip(views, documents, strict=True) if document.get("user_data")]
+    if not is_echo:
+        repeated_events.record(
+            ctx.database, [Event("instance", uuid, "user data read", {}, by=caller.by) for uuid in read]
+        )
+    return documents
 
 
-def instance_response(ctx: Context, caller: Caller, view: InstanceView, **further: Any) -> Response:
-    (document,) = _documents(ctx, caller, [view])
+def instance_response(
+    ctx: Context, caller: Caller, view: InstanceView, *, is_echo: bool = False, **further: Any
+) -> Response:
+    (document,) = _documents(ctx, caller, [view], is_echo=is_echo)
     return json_response(instance_view.with_defaults(document) | further, headers=NO_STORE)
 
 
@@ -110,7 +123,7 @@ def create(ctx: ContextDep, caller: CallerDep, body: CreateBody, retry_key: Retr
         )
         return refusal_response(ctx, created, nearest=nearest)
     warnings = [*created.warnings, *guest_warnings(request), *misspellings.tag_warnings(ctx, namespace, request)]
-    return instance_response(ctx, caller, visible_instance(ctx, caller, created.uuid), warnings=warnings)
+    return instance_response(ctx, caller, visible_instance(ctx, caller, created.uuid), is_echo=True, warnings=warnings)
 
 
 @router.get("/instances")

@@ -5,7 +5,7 @@ from fleet.cli.session import CliContext
 
 
 def audit(cli: CliContext, options: AuditOptions) -> None:
-    """List who has changed what: the last 100 actions, newest first (admin only)."""
+    """List who has changed or read what: the last 100 actions, newest first (admin only)."""
     kind, key = options.subject()
     events = cli.api.get_all(
         "/admin/events",

@@ -274,37 +274,26 @@ def find_weighted_affinity(cli: CliContext, config: Config = None) -> None:
 @app.command()
 def audit(cli: CliContext, options: AuditOptions, config: Config = None) -> None:
     """Like `fleet audit`, but from the database, so it also works while the API is down."""
-    from fleet.ledger.records import events, short_ids
+    from fleet.ledger.records import events
     from fleet.ledger.records.history import audit_names
 
     kind, key = options.subject()
-    query = options.query()
+    conditions = options.conditions()
     limit = options.rows_max
     cursor = None
     found: list[events.EventView] = []
     with open_database(config) as database:
-        named = []
-        if kind == "instance" and key and not is_uuid(key):
-            named = audit_names.instances_named(database, key)
-            if not named:
-                raise Misused(f"--object: {key!r} is not a uuid or the name of an instance")
-        if kind == "claim":
-            key = short_ids.whole_id(database, "claim", key) or key
-        wanted = events.EventFilter(
-            object_type=kind,
-            object_id=key,
-            named_instances=named,
-            named_parts=audit_names.parts_named(database, key, is_instance=bool(named)),
-            by=options.by,
-            named_actors=audit_names.actors_named(database, options.by),
-            has_by=not options.everything,
-            **query,
+        searched = events.EventFilter(
+            object_type=kind, object_id=key, by=options.by, has_by=not options.everything, **conditions
         )
+        wanted = audit_names.resolved(database, searched)
         while len(found) <= limit:  # Each search scans a bounded range, so a page can be short.
             page = events.search(database, wanted, limit=min(limit + 1 - len(found), PAGE_ITEMS), cursor=cursor)
             found += page.events
             if (cursor := page.next_cursor) is None:
                 break
+        if kind == "instance" and key and not (found or wanted.named_instances or is_uuid(key)):
+            raise Misused(f"--object: {key!r} is not a uuid or the name of an instance")
         if key and not found and kind in {"node", "namespace"}:
             _note_misspelling(database, kind, key)
         names = audit_names.by_uuid(database, {event.object_id for event in found if event.object_type == "instance"})

@@ -19,7 +19,7 @@ from fleet.model.lifecycle import OperationKind, OperationState
 app = CommandGroup()
 COLUMNS: Final = ("uuid", "kind", "state", "instance_uuid", "node", "step", "attempts", "error", "created_at")
 STATES: Final = list(OperationState)
-BRIEF_COLUMNS: Final = ("id", "kind", "state", "instance", "node", "created_at", "error")
+BRIEF_COLUMNS: Final = ("id", "kind", "state", "instance", "node", "created_at", "by", "error")
 Uuid = Annotated[str, Argument(help="The operation's uuid")]
 
 
@@ -54,7 +54,7 @@ def list_operations(
 def _brief_row(cli: CliContext, operation: dict[str, Any]) -> dict[str, Any]:
     name = operation["instance_name"]
     instance = name_as_typed(cli, operation["namespace"], name) if name else shortened(operation["instance_uuid"])
-    return operation | {"id": shortened(operation["uuid"]), "instance": instance}
+    return operation | {"id": shortened(operation["uuid"]), "instance": instance, "by": operation["requested_by"]}
 
 
 @app.command()

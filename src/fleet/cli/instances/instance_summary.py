@@ -14,7 +14,7 @@ from fleet.sentences import values
 _IN_OTHER_LINES: Final = frozenset(
     {
         *("namespace", "addresses", "cpus", "memory_mb", "disk_gb", "pool", "data_disks"),
-        *("snapshot_every_seconds", "snapshot_keep", "protected_by", "created_at", "uuid"),
+        *("snapshot_every_seconds", "snapshot_keep", "protected_by", "created_at", "created_by", "uuid"),
     }
 )
 _IN_INTERFACES: Final = frozenset({"networks", "fixed_addresses", "mac_addresses"})
@@ -48,6 +48,7 @@ def summary_of(instance: Mapping[str, Any], lines: Mapping[str, Any]) -> dict[st
         left_out.add("ports")
     summary |= {name: value for name, value in lines.items() if name not in left_out and value != _USUAL.get(name)}
     summary["created_at"] = minute_text(instance["created_at"])
+    summary["created_by"] = instance["created_by"]
     summary["uuid"] = instance["uuid"]
     return {name: value for name, value in summary.items() if value or (name == "cell" and value == 0)}
 

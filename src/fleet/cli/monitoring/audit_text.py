@@ -4,34 +4,50 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Annotated, Any, Final
 
-from typer import Option
+from typer import Argument, Option
 
 from fleet.cli.instances.names import is_uuid
 from fleet.cli.monitoring.event_text import EventOptions, as_stored, print_sentences, sentence
 from fleet.cli.outcome import Misused
-from fleet.cli.printing.output import Output, plain
+from fleet.cli.printing.output import Output, OutputFormat, plain
 from fleet.model.base.short_ids import is_short_id, shortened
 from fleet.model.spelling import suggestion
 
-OBJECT_TYPES: Final = ("instance", "node", "namespace", "claim", "cluster")
+OBJECT_TYPES: Final = (
+    *("instance", "node", "namespace", "claim", "cluster"),
+    *("snapshot", "key", "person", "group", "image", "network", "setting"),
+)
 HUMAN_COLUMNS: Final = ("at", "by", "object", "message", "change")
 COLUMNS: Final = ("at", "by", "object_type", "object_id", "level", "message", "change")
+CSV_COLUMNS: Final = (*COLUMNS, "instance_name", "sentence")
 ROWS_DEFAULT: Final = 100
+SIGNED_IN: Final = "signed in"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AuditOptions(EventOptions):
-    target: Annotated[str, Option("--object", metavar="TYPE[:ID]", help="Such as node:hv1, instance:web, claim")] = ""
-    by: Annotated[str, Option(help="Only this actor: system/ops, ctl:ann@host, 'ci/' (any key), 'ctl:*'")] = ""
-    everything: Annotated[bool, Option("--all", help="Include automatic events, such as state changes")] = False
+    name: Annotated[str, Argument(metavar="[NAME]", help="Any object with this name or uuid, also a deleted one")] = ""
+    target: Annotated[str, Option("--object", metavar="TYPE[:ID]", help="Such as node:hv1, key:ci/bot, claim")] = ""
+    by: Annotated[str, Option(help="Only this author: system/ops, ann@example.com, 'ci/' (any key), 'ctl:*'")] = ""
+    everything: Annotated[bool, Option("--all", help="Include sign-ins, and events without an author")] = False
+    sign_ins: Annotated[bool, Option("--sign-ins", help="List the sign-ins of keys and people instead")] = False
+
+    def query(self) -> dict[str, Any]:
+        query = EventOptions.query(self)
+        if self.sign_ins and self.message:
+            raise Misused("--sign-ins cannot be combined with --message")
+        return {**query, "message": SIGNED_IN} if self.sign_ins else query
 
     @property
     def rows_max(self) -> int:
         return self.limit or ROWS_DEFAULT
 
     def subject(self) -> tuple[str, str]:
-        """Return the type and the id of `--object`. Each may be empty."""
+        """Return the type and the id of the object. Each may be empty."""
         kind, _, key = self.target.partition(":")
+        if key and self.name:
+            raise Misused(f"name either {self.name} or --object {self.target}")
+        key = key or self.name
         if kind and kind not in OBJECT_TYPES:
             problem = f"--object {self.target!r}: write one of {', '.join(OBJECT_TYPES)}, or for example instance:web"
             raise Misused(problem + suggestion(kind, OBJECT_TYPES))
@@ -48,6 +64,8 @@ def print_audit(output: Output, events: Sequence[Mapping[str, Any]], limit: int)
         output.json({"items": list(map(as_stored, events)), "more": has_more})
     elif output.is_brief and events:
         print_sentences(output, events, lambda event: f"{_short_subject(event)}{sentence(event)}")
+    elif output.form is OutputFormat.CSV:
+        output.listing([{**_row(event), "sentence": sentence(event)} for event in events], CSV_COLUMNS)
     else:
         output.listing(list(map(_row, events)), HUMAN_COLUMNS if output.is_human else COLUMNS, title="events")
     if has_more:

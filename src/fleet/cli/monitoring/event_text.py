@@ -11,12 +11,12 @@ from typing import Annotated, Any, Final
 from typer import Option
 
 from fleet.cli.outcome import Misused
-from fleet.cli.parsing.durations import age, duration_option
+from fleet.cli.parsing.durations import age_or_date
 from fleet.cli.parsing.flags import one_of
 from fleet.cli.printing.output import GAP, Output, plain, printable
 from fleet.cli.session import CliContext
 from fleet.client.routes import without_none
-from fleet.model.base.timestamps import format_duration
+from fleet.model.base.timestamps import format_duration, period_of
 
 ITEMS_SHOWN_MAX: Final = 8
 RULES_SHOWN_MAX: Final = 2
@@ -37,23 +37,46 @@ ROUTINE_STEPS: Final = (  # how their messages begin
 )
 
 
+def _moment_option(description: str) -> Any:
+    return Option(parser=age_or_date, metavar="AGE|DATE", help=description)
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EventOptions:
+    # `since` and `until` are each an age in seconds or a date. Typer takes no union.
     level: Annotated[str | None, Option(help="Only info, warning or error", autocompletion=lambda: LEVELS)] = None
     message: Annotated[str | None, Option(help="Only this message; a final * matches any ending")] = None
-    since: Annotated[int | None, duration_option("Only events newer than this, such as 30d or 12h", age)] = None
-    until: Annotated[int | None, duration_option("Only events older than this", age)] = None
+    since: Annotated[Any, _moment_option("From this age or date on: 30d, 2027-01-03 (UTC), 2027-01-03T14:30+01:00")] = (
+        None
+    )
+    until: Annotated[Any, _moment_option("Up to this age or time, or to the end of this date")] = None
     limit: Annotated[int | None, Option(min=1, max=100_000, help="The number of newest events to show")] = None
 
     def query(self) -> dict[str, Any]:
         if self.level is not None:
             one_of("--level", self.level, LEVELS)
-        if self.since is not None and self.until is not None and self.since < self.until:
+        if isinstance(self.since, int) and isinstance(self.until, int) and self.since < self.until:
             since = format_duration(self.since)
             until = format_duration(self.until)
             message = f"nothing is at most {since} old (--since) and at least {until} (--until)"
             raise Misused(message, f"swap them: --since {until} --until {since}")
-        return without_none(level=self.level, message=self.message, since_seconds=self.since, until_seconds=self.until)
+        both_are_dates = isinstance(self.since, str) and isinstance(self.until, str)
+        if both_are_dates and period_of(self.since).first_us > period_of(self.until).last_us:
+            problem = f"--since {self.since} is later than --until {self.until}"
+            raise Misused(problem, f"swap them: --since {self.until} --until {self.since}")
+        query = without_none(level=self.level, message=self.message)
+        for name, moment in without_none(since=self.since, until=self.until).items():
+            query[name if isinstance(moment, str) else f"{name}_seconds"] = moment
+        return query
+
+    def conditions(self) -> dict[str, Any]:
+        """Return `query` as the fields of the ledger's filter."""
+        conditions = self.query()
+        if "since" in conditions:
+            conditions["since_us"] = period_of(conditions.pop("since")).first_us
+        if "until" in conditions:
+            conditions["until_us"] = period_of(conditions.pop("until")).last_us
+        return conditions
 
 
 def show_events(cli: CliContext, path: str, options: EventOptions, default_limit: int = 1000, **query: Any) -> None:

@@ -7,6 +7,7 @@ from typing import Any, Final
 import typer
 
 from fleet.cli.parsing.sizes import INTEGER, InvalidValue
+from fleet.model.base.timestamps import period_of
 from fleet.model.conditions.condition import MUTE_SECONDS_MAX
 
 AGE_SECONDS_MAX: Final = 100 * 366 * 86_400
@@ -29,6 +30,17 @@ def age(text: str) -> int:
     if not 0 <= seconds <= AGE_SECONDS_MAX:
         raise InvalidValue(f"{text}: an age must be between 0 and 100 years")
     return seconds
+
+
+def age_or_date(text: str) -> int | str:
+    """Return an age in seconds, or a valid date as it is written."""
+    if not re.match(r"\s*\d+[-./]\d+[-./]", text):
+        return age(text)
+    try:
+        period_of(text)
+    except ValueError as error:
+        raise InvalidValue(str(error)) from None
+    return text.strip()
 
 
 def wait_time(text: str) -> int:

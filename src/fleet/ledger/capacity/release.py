@@ -149,9 +149,9 @@ def release(conn: Connection, plan: Plan, wanted: ReleaseCharges) -> Released | 
             payload = {"node": node["name"], **payload, **columns_of(node_used=used)}
         else:
             payload = {"node": None, "node_id": charge.node_id, **payload}
-        events.record(batch, "instance", uuid, RELEASED, {**payload, **wanted.about}, by=FLEET)
+        events.record(batch, "instance", uuid, RELEASED, {**payload, **wanted.about}, by=wanted.by)
     if wanted.about and not held:
-        events.record(batch, "instance", uuid, RELEASED, {"charges": 0, **wanted.about}, by=FLEET)
+        events.record(batch, "instance", uuid, RELEASED, {"charges": 0, **wanted.about}, by=wanted.by)
     quota_counters.LOCK.into(batch, names={charge.namespace for charge in held})
     results = batch.send()
     if results[0].matched != len(held):

@@ -18,6 +18,7 @@ from fleet.ledger.records import events
 from fleet.ledger.records.access import namespace_keys
 from fleet.ledger.records.control_plane import leases, summaries
 from fleet.ledger.records.control_plane.summaries import Subject
+from fleet.ledger.records.history import former_names
 from fleet.ledger.records.history.usage import USAGE
 from fleet.ledger.records.requests import idempotency
 from fleet.ledger.records.snapshots.descents import MAY_HAVE_REPLACED
@@ -35,13 +36,19 @@ NOTICE = "deleted instances will be removed"
 _OLDEST = "WHERE created_at < {now} - :age_us ORDER BY created_at LIMIT :batch"
 OLD_KEYS = Sql(f"SELECT namespace, idempotency_key FROM idempotency_keys {_OLDEST}")
 # The event that says why a guest is still off stays, because a maintenance spares the siblings of that guest.
-OLD_EVENTS = Sql("""
-    SELECT id FROM events e WHERE at < {now} - :age_us AND NOT (
-        message IN :unrequested_stops
-        AND COALESCE((SELECT i.state FROM instances i WHERE i.uuid = e.object_id), '') IN ('stopped', 'lost')
-        AND id = (SELECT MAX(p.id) FROM events p
-            WHERE p.object_type = e.object_type AND p.object_id = e.object_id AND p.message IN :power_events)
-    ) ORDER BY at LIMIT :batch
+_OLD_EVENT = """at < {now} - :age_us AND NOT (
+    message IN :unrequested_stops
+    AND COALESCE((SELECT i.state FROM instances i WHERE i.uuid = e.object_id), '') IN ('stopped', 'lost')
+    AND id = (SELECT MAX(p.id) FROM events p
+        WHERE p.object_type = e.object_type AND p.object_id = e.object_id AND p.message IN :power_events)
+)"""
+OLD_EVENTS = Sql(f"SELECT id, object_id FROM events e WHERE {_OLD_EVENT} ORDER BY at LIMIT :batch")
+# By the index of times, each batch would pass all the audit entries that stay.
+OLD_EVENTS_WITHOUT_AUTHOR = Sql(f"""
+    SELECT id, object_id FROM events e FORCE INDEX (ix_events_done_by_id) WHERE actor IS NULL AND {_OLD_EVENT}
+        AND id <= (SELECT MAX(id) FROM (
+            SELECT id FROM events WHERE at < {{now}} - :age_us ORDER BY at DESC, id DESC LIMIT :batch) latest)
+    ORDER BY id LIMIT :batch
 """)
 # Most events are of usage, so they need no index of their own: a mark moves through all events, once.
 EVENTS_AFTER_MARK = Sql("""
@@ -96,7 +103,8 @@ OLD_INSTANCES = Sql("""
     ORDER BY updated_at LIMIT :batch
 """)
 DELETE_INSTANCES = Sql("""
-    DELETE FROM instances WHERE uuid IN :uuids AND state = 'deleted' AND updated_at < {now} - :age_us RETURNING uuid
+    DELETE FROM instances WHERE uuid IN :uuids AND state = 'deleted' AND updated_at < {now} - :age_us
+    RETURNING uuid, namespace, name
 """)
 
 
@@ -113,7 +121,8 @@ def sweep(db: Database, lease: leases.LeaderLease, config: ClusterConfig) -> dic
     run("decisions", partial(_delete_oldest, "decisions"), decisions_seconds)
     # A base outlives its decisions by a day, so every stored decision can be replayed.
     run("decision_bases", partial(_delete_oldest, "decision_bases"), decisions_seconds + DAY_SECONDS)
-    run("events", _delete_events, events_seconds)
+    run("events", partial(_delete_events, OLD_EVENTS_WITHOUT_AUTHOR), events_seconds)
+    run("audit_entries", partial(_delete_events, OLD_EVENTS), config.audit_days * DAY_SECONDS)
     if config.usage_days < config.events_retention_days:
         run("checked_for_usage", _delete_usage, config.usage_days * DAY_SECONDS)
     run("tasks", _delete_tasks, events_seconds)
@@ -143,9 +152,12 @@ def _delete_oldest(table: str, conn: Connection, values: Record) -> int:
     return _delete(conn, table, "id", Sql(f"SELECT id FROM {table} {_OLDEST}").scalars(conn, **values))
 
 
-def _delete_events(conn: Connection, values: Record) -> int:
+def _delete_events(select: Sql, conn: Connection, values: Record) -> int:
     messages = {"unrequested_stops": power_events.UNREQUESTED_STOPS, "power_events": power_events.ALL}
-    return _forget_events(conn, OLD_EVENTS.scalars(conn, **values, **messages))
+    rows = select.all(conn, **values, **messages)
+    count = _forget_events(conn, [row["id"] for row in rows])
+    former_names.forget_unused(conn, {row["object_id"] for row in rows})
+    return count
 
 
 def _delete_usage(conn: Connection, values: Record) -> int:
@@ -189,7 +201,9 @@ def _delete_instances(conn: Connection, values: Record) -> int:
         return 0
     if notice_age_us < NOTICE_DAYS * DAY_SECONDS * 1_000_000:
         return 0
-    uuids = DELETE_INSTANCES.scalars(conn, **values, uuids=uuids)
+    removed = DELETE_INSTANCES.all(conn, **values, uuids=uuids)
+    former_names.keep_last(conn, removed)
+    uuids = [row["uuid"] for row in removed]
     _delete(conn, "instance_tags", "instance_uuid", uuids)
     _delete(conn, "instance_discs", "instance_uuid", uuids)
     _delete(conn, "operations", "instance_uuid", uuids)

@@ -683,9 +683,20 @@ table(
     column("level", String(8), "info"),
     column("message", String(255)),
     column("payload", JSON),
-    column("actor", String(255), null=True, since=9, was="done_by"),  # a copy of the payload's `by`
+    column("actor", String(255), null=True, since=9, was="done_by"),  # the payload's `by`; see `SIGN_IN_MARK`
+    column("part", String(255), null=True, since=53),  # `records/history/event_parts.py`
     index("object_type", "object_id", "id"),
     sa.Index("ix_events_done_by_id", "actor", "id"),
+    index("part", "id", since=53),
+)
+
+table(
+    "former_names",  # `records/history/former_names.py`
+    column("name", Name, primary_key=True),
+    column("instance_uuid", Uuid, primary_key=True, index=True),
+    column("namespace", Name),
+    column("is_last", Boolean),
+    since=53,
 )
 
 table(

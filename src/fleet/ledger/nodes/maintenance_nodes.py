@@ -217,8 +217,9 @@ def waive(conn: Connection, member: Member, uuids: Collection[str], by: Actor) -
     events.record(conn, "node", member.node, "node maintenance told to proceed", payload, "warning", by=by)
 
 
-def resume(conn: Connection, task: Task, wave: int) -> None:
+def resume(conn: Connection, task: Task, wave: int, by: Actor) -> None:
     tasks.patch_params(conn, task.id, MaintenanceParams.patch(resumed_wave=wave, plan_at=None))
+    events.record(conn, "cluster", "cluster", "maintenance resumed", {"task": task.id, "wave": wave}, by=by)
     tasks.set_reason(conn, task, "")
 
 

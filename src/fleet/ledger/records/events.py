@@ -10,6 +10,7 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database, after_commit
 from fleet.ledger.db.statements import NOW, Batch, Insert, Sql, to_json
+from fleet.ledger.records.history import event_parts
 from fleet.model.access.actor import ACTOR_CHARACTERS_MAX, Actor, is_routine
 from fleet.model.power import power_events
 from fleet.telemetry import get_logger
@@ -19,35 +20,57 @@ SCANNED_MAX = 10_000  # rows that a search examines for one page
 ACTORS_MAX = 50  # a search for more actors than this does not use their index
 OBJECT_TYPES = ("instance", "node", "namespace", "claim", "cluster")
 SIGN_INS = "sign-ins"  # a timeline of the cluster
+SIGNED_IN = "signed in"
+# Each command signs in. This precedes the actor and the part of a sign-in, so that other searches need not pass them.
+SIGN_IN_MARK = "+"
 ORDER_SLACK_US = 60_000_000  # the orders of ids and of times differ by less: clocks get set, statements overtake
+_LAST_CHARACTER = "\U0010ffff"
 _LOG_FIELDS = {"event", "level", "logger", "timestamp", "exc_info", "stack_info", "stack", "exception"}
 _RESERVED = {*_LOG_FIELDS, "object_type", "object_id"}
 _log = get_logger(__name__)
 
 INSERT = Insert("""
-    INSERT INTO events (object_type, object_id, at, level, message, payload, actor)
-    VALUES (:object_type, :object_id, {now}, :level, :message, :payload, :actor)
+    INSERT INTO events (object_type, object_id, at, level, message, payload, actor, part)
+    VALUES (:object_type, :object_id, {now}, :level, :message, :payload, :actor, :part)
 """)
 LAST_BEFORE = Sql("SELECT id FROM events WHERE at < :at ORDER BY at DESC, id DESC LIMIT 1")
 FIRST_AFTER = Sql("SELECT id FROM events WHERE at > :at ORDER BY at, id LIMIT 1")
 NEXT_ACTOR = Sql("SELECT actor FROM events WHERE actor > :after AND actor < :end ORDER BY actor LIMIT 1")
+HAS_PART = Sql("SELECT 1 FROM events WHERE part = :part LIMIT 1")
 LATEST_MESSAGE = Sql("""
     SELECT message FROM events WHERE object_type = :object_type AND object_id = :object_id AND message IN :among
     ORDER BY id DESC LIMIT 1
 """)
-# The rows that an index selects: one timeline, the events of one actor, or all.
-_SCOPE = """FROM events WHERE id >= :low AND id <= :high
-    [AND object_type = :scope_type AND object_id = :scope_id] [AND actor = :actor]"""
-_MATCHING = f"""
-    SELECT id AS event_id, object_type, object_id, at, level, message, payload {_SCOPE}
-        [AND object_type = :object_type] [AND object_id = :object_id] [AND level = :level]
-        [AND message = :message] [AND INSTR(message, :message_prefix) = 1] [AND at >= :since] [AND at <= :until]
-        [AND actor IN :by] [AND INSTR(actor, :by_prefix) = 1]
-        [AND {{json_text}}(payload, :part_path) = :part_name]
+# The rows that an index selects.
+_SCOPES = {
+    "timelines": """FORCE INDEX (ix_events_object_type_object_id_id)
+        WHERE object_type = :scope_type AND object_id IN :scope_ids""",
+    "part": "FORCE INDEX (ix_events_part_id) WHERE part = :part",
+    "actor": "WHERE actor = :actor",
+    "all": "WHERE 1 = 1",
+}
+_IN_RANGE = "AND id >= :low AND id <= :high"
+_CONDITIONS = """
+    [AND object_type = :object_type] [AND level = :level] [AND INSTR(part, :part_prefix) = 1]
+    [AND message = :message] [AND INSTR(message, :message_prefix) = 1] [AND at >= :since] [AND at <= :until]
+    [AND actor IN :by] [AND (INSTR(actor, :by_prefix) = 1 OR INSTR(actor, :marked_prefix) = 1)]
+    [AND message <> :hidden_message]
+    [AND ({json_text}(payload, '$.namespace') = :namespace OR (object_type = 'namespace' AND object_id = :namespace)
+        OR EXISTS (SELECT 1 FROM instances i WHERE i.uuid = events.object_id AND i.namespace = :namespace)
+        OR EXISTS (SELECT 1 FROM former_names f WHERE f.instance_uuid = events.object_id AND f.namespace = :namespace))]
 """
+_COLUMNS = "id AS event_id, object_type, object_id, at, level, message, payload"
 _ORDER = {True: "ORDER BY id DESC", False: "ORDER BY id"}  # by `newest_first`
-MATCHING = {newest: Sql(f"{_MATCHING} {order} LIMIT :limit") for newest, order in _ORDER.items()}
-SCAN_END = {newest: Sql(f"SELECT id {_SCOPE} {order} LIMIT 1 OFFSET :scanned") for newest, order in _ORDER.items()}
+MATCHING = {
+    (kind, newest): Sql(f"SELECT {_COLUMNS} FROM events {scope} {_IN_RANGE} {_CONDITIONS} {order} LIMIT :limit")
+    for kind, scope in _SCOPES.items()
+    for newest, order in _ORDER.items()
+}
+SCAN_END = {
+    (kind, newest): Sql(f"SELECT id FROM events {scope} {_IN_RANGE} {order} LIMIT 1 OFFSET :scanned")
+    for kind, scope in _SCOPES.items()
+    for newest, order in _ORDER.items()
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,38 +118,42 @@ class Window:
         return (self.since_us is None or at_us >= self.since_us) and (self.until_us is None or at_us <= self.until_us)
 
 
-class Part(NamedTuple):
-    """An object without a timeline of its own, such as a setting. A field of the payload has its name."""
-
-    object_type: str
-    object_id: str
-    field: str
-    name: str
+class _Scope(NamedTuple):
+    kind: str  # a key of `_SCOPES`
+    values: Mapping[str, Any]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EventFilter:
     """Selects events. An empty field matches all."""
 
-    object_type: str = ""
+    object_type: str = ""  # of a timeline, or a kind of part
     object_id: str = ""
     named_instances: Sequence[str] = ()  # the uuids of those whose name is `object_id`; they match too
-    named_parts: Sequence[Part] = ()  # likewise
+    named_parts: Mapping[str, str | None] = field(default_factory=dict)  # likewise, each in a namespace or in any
     message: str = ""  # a prefix if it ends in `*`
     level: str = ""
     by: str = ""  # a prefix if it ends in `*`; `ci/` means every key of the namespace `ci`
-    named_actors: Sequence[str] = ()  # the keys whose name is `by`; they match too
-    has_by: bool = False
+    named_actors: Sequence[str] = ()  # the keys and people whose name is `by`; they match too
+    has_by: bool = False  # it leaves sign-ins out, unless `message` asks for them
     since_seconds: int | None = None  # the greatest age, by the database's clock
     until_seconds: int | None = None  # the smallest age
+    since_us: int | None = None
+    until_us: int | None = None
+
+    @property
+    def includes_sign_ins(self) -> bool:
+        return self.admits("info", SIGNED_IN) and bool(self.message or not self.has_by)
 
     @property
     def has_window(self) -> bool:
-        return self.since_seconds is not None or self.until_seconds is not None
+        return any(end is not None for end in (self.since_seconds, self.until_seconds, self.since_us, self.until_us))
 
     def within(self, now_us: int) -> Window:
-        ages = (self.since_seconds, self.until_seconds)
-        return Window(*(None if seconds is None else now_us - seconds * 1_000_000 for seconds in ages))
+        starts = [self.since_us, None if self.since_seconds is None else now_us - self.since_seconds * 1_000_000]
+        ends = [self.until_us, None if self.until_seconds is None else now_us - self.until_seconds * 1_000_000]
+        since_us = max((start for start in starts if start is not None), default=None)
+        return Window(since_us, min((end for end in ends if end is not None), default=None))
 
     def admits(self, level: str, message: str) -> bool:
         if self.level and level != self.level:
@@ -151,9 +178,22 @@ def record(
     actor = None if is_routine(by) else by[:ACTOR_CHARACTERS_MAX]
     payload = {**payload, "by": by} if actor else dict(payload)
     row = {"object_type": object_type, "object_id": object_id, "level": level, "message": message}
-    INSERT.into(target, row, payload=to_json(payload), actor=actor)
+    part = event_parts.part_of(object_type, object_id, message, payload)
+    if message == SIGNED_IN:
+        actor = actor and _marked(actor)
+        part = part and _marked(part)
+    INSERT.into(target, row, payload=to_json(payload), actor=actor, part=part)
     conn = target.connection if isinstance(target, Batch) else target
     after_commit(conn, partial(log_only, payload=payload, **row))
+
+
+def _marked(name: str) -> str:
+    return (SIGN_IN_MARK + name)[:ACTOR_CHARACTERS_MAX]
+
+
+def store(db: Database, event: Event) -> None:
+    """Write the event of a request whose work is outside the ledger."""
+    db.unit(event.write)
 
 
 def log_only(object_type: str, object_id: str, message: str, payload: Mapping[str, Any], level: str = "info") -> None:
@@ -177,7 +217,7 @@ def unrequested_stop(db: Database, uuid: str) -> str | None:
 def search(
     db: Database, wanted: EventFilter, *, limit: int = 100, newest_first: bool = True, cursor: int | None = None
 ) -> EventPage:
-    """Return the page after `cursor`. It examines at most `SCANNED_MAX` rows, and as many for each named part."""
+    """Return the page after `cursor`. It examines at most `SCANNED_MAX` rows."""
     limit = min(limit, LIST_MAX)
     with db.read() as conn:
         window = wanted.within(NOW.scalar(conn) if wanted.has_window else 0)
@@ -190,60 +230,86 @@ def search(
         if cursor is not None:
             low, high = (low, min(high, cursor - 1)) if newest_first else (max(low, cursor + 1), high)
         scopes, conditions = _plan_search(conn, wanted, window)
-        part_scopes = _part_scopes(wanted)
-        budgets = [(scope, SCANNED_MAX) for scope in part_scopes]
-        # Without conditions every row matches, so the limit alone bounds the scan.
-        if any(value is not None for value in conditions.values()):
-            budgets += [(scope, SCANNED_MAX // len(scopes)) for scope in scopes]
         edges = []
-        for scope, scanned in budgets:
-            edges += SCAN_END[newest_first].scalars(conn, **scope, low=low, high=high, scanned=scanned)
+        # Without conditions every row matches, so the limit alone bounds the scan.
+        has_conditions = any(value is not None for value in conditions.values())
+        for kind, selected in scopes:
+            if has_conditions or selected.get("namespace"):
+                scanned = SCANNED_MAX // len(scopes)
+                edges += SCAN_END[kind, newest_first].scalars(conn, **selected, low=low, high=high, scanned=scanned)
         edge = (max if newest_first else min)(edges, default=None)
         if edge is not None:
             low, high = (edge, high) if newest_first else (low, edge)
-        values = {**conditions, "low": low, "high": high, "limit": limit + 1, "part_path": None}
+        values = {**conditions, "low": low, "high": high, "limit": limit + 1}
         by_id: dict[int, EventView] = {}  # a namespace and one of its keys can have the same name
-        for scope in (*scopes, *part_scopes):
-            matching = MATCHING[newest_first].load(EventView, conn, **values | scope)
+        for kind, selected in scopes:
+            matching = MATCHING[kind, newest_first].load(EventView, conn, **{**values, **selected})
             by_id |= {event.event_id: event for event in matching}
     found = sorted(by_id.values(), key=lambda event: event.event_id, reverse=newest_first)
     return EventPage(found[:limit], found[limit - 1].event_id if len(found) > limit else edge)
 
 
-def _part_scopes(wanted: EventFilter) -> list[dict[str, Any]]:
-    return [
-        {"scope_type": kind, "scope_id": object_id, "actor": None, "part_path": f"$.{key}", "part_name": name}
-        for kind, object_id, key, name in wanted.named_parts
-        if wanted.object_type in {"", kind}
-    ]
-
-
-def _plan_search(conn: Connection, wanted: EventFilter, window: Window) -> tuple[list[dict[str, Any]], dict[str, Any]]:
+def _plan_search(conn: Connection, wanted: EventFilter, window: Window) -> tuple[list[_Scope], dict[str, Any]]:
     """Split a filter into scopes, which an index serves, and the conditions that are checked row by row."""
-    conditions: dict[str, Any] = {
-        name: getattr(wanted, name) or None for name in ("object_type", "object_id", "level", "message")
-    }
-    conditions["by"] = [wanted.by[:ACTOR_CHARACTERS_MAX], *wanted.named_actors] if wanted.by else None
-    conditions.update(since=window.since_us, until=window.until_us, message_prefix=None, by_prefix=None)
+    conditions: dict[str, Any] = dict.fromkeys(("object_type", "part_prefix", "message_prefix", "namespace"))
+    conditions.update(level=wanted.level or None, message=wanted.message or None)
+    conditions.update(since=window.since_us, until=window.until_us)
     if wanted.message.endswith("*"):
         conditions.update(message=None, message_prefix=wanted.message[:-1] or None)
+    any_author = dict.fromkeys(("by", "by_prefix", "marked_prefix", "hidden_message"))
+    author: dict[str, Any] = {
+        **any_author,
+        "hidden_message": SIGNED_IN if wanted.has_by and not wanted.message else None,
+    }
     if wanted.by.endswith(("*", "/")) or (wanted.has_by and not wanted.by):
-        conditions.update(by=None, by_prefix=wanted.by.removesuffix("*"))
+        prefix = wanted.by.removesuffix("*")
+        author.update(by_prefix=prefix, marked_prefix=_marked(prefix))
+    elif wanted.by:
+        author["by"] = _with_sign_ins(wanted, [wanted.by[:ACTOR_CHARACTERS_MAX], *wanted.named_actors])
     if wanted.object_id:
-        types = [wanted.object_type] if wanted.object_type else OBJECT_TYPES
-        objects = {(object_type, wanted.object_id) for object_type in types}
-        if "instance" in types:
-            objects.update(("instance", uuid) for uuid in wanted.named_instances)
-        timelines = [{"scope_type": kind, "scope_id": object_id, "actor": None} for kind, object_id in sorted(objects)]
-        return timelines, {**conditions, "object_type": None, "object_id": None}
+        return _scopes_of_object(conn, wanted), conditions | author
+    if wanted.object_type in OBJECT_TYPES:
+        conditions["object_type"] = wanted.object_type
+    elif wanted.object_type:
+        conditions["part_prefix"] = event_parts.part(wanted.object_type, "")
+    if wanted.message == SIGNED_IN and not wanted.by:
+        return [_Scope("timelines", {"scope_type": "cluster", "scope_ids": [SIGN_INS]})], conditions | author
     if wanted.by or wanted.has_by:
-        prefix = conditions["by_prefix"]
-        actors = conditions["by"] if prefix is None else [prefix]
-        while prefix is not None and len(actors) <= ACTORS_MAX:
-            if (actor := NEXT_ACTOR.scalar(conn, after=actors[-1], end=prefix + "\U0010ffff")) is None:
-                break
-            actors.append(actor)
+        actors = author["by"] or _actors_from(conn, author["by_prefix"], with_sign_ins=wanted.includes_sign_ins)
         if len(actors) <= ACTORS_MAX:
-            scopes = [{"scope_type": None, "actor": actor} for actor in actors if actor]
-            return scopes, {**conditions, "by": None, "by_prefix": None}
-    return [{"scope_type": None, "actor": None}], conditions
+            return [_Scope("actor", {"actor": actor}) for actor in actors], conditions | any_author
+    return [_Scope("all", {})], conditions | author
+
+
+def _with_sign_ins(wanted: EventFilter, names: Sequence[str]) -> list[str]:
+    return [*names, *map(_marked, names)] if wanted.includes_sign_ins else list(names)
+
+
+def _actors_from(conn: Connection, prefix: str, *, with_sign_ins: bool) -> list[str]:
+    """Return those that begin with `prefix`, but at most one more than `ACTORS_MAX`."""
+    ranges = [(prefix or SIGN_IN_MARK + _LAST_CHARACTER, prefix + _LAST_CHARACTER)]
+    if with_sign_ins:
+        ranges.append((_marked(prefix), _marked(prefix) + _LAST_CHARACTER))
+    actors = [start for start, _ in ranges] if prefix else []
+    for start, end in ranges:
+        actor = NEXT_ACTOR.scalar(conn, after=start, end=end)
+        while actor is not None and len(actors) <= ACTORS_MAX:
+            actors.append(actor)
+            actor = NEXT_ACTOR.scalar(conn, after=actor, end=end)
+    return actors
+
+
+def _scopes_of_object(conn: Connection, wanted: EventFilter) -> list[_Scope]:
+    scopes = []
+    for object_type in OBJECT_TYPES:
+        if wanted.object_type in {"", object_type}:
+            # With one id, the index also gives the order.
+            ids = wanted.named_instances if object_type == "instance" and wanted.named_instances else [wanted.object_id]
+            scopes.append(_Scope("timelines", {"scope_type": object_type, "scope_ids": ids}))
+    on_timelines = None if wanted.object_type in {"", *event_parts.KINDS} else wanted.object_type
+    for part, namespace in wanted.named_parts.items():
+        # The scopes share the rows that a page may examine, so empty ones are left out.
+        stored = [name for name in _with_sign_ins(wanted, [part]) if HAS_PART.first(conn, part=name)]
+        values = {"namespace": namespace, "object_type": on_timelines}
+        scopes += [_Scope("part", {**values, "part": name}) for name in stored]
+    return scopes

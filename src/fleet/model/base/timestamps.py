@@ -1,9 +1,33 @@
 """The ledger's times, microseconds since 1970, as ISO 8601 in UTC; and durations as people write them."""
 
+import re
 from datetime import UTC, datetime, timedelta
-from typing import overload
+from typing import Final, NamedTuple, overload
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_DATE: Final = re.compile(
+    r"(\d{4}-\d\d-\d\d)(?:[T ](\d\d:\d\d(?::\d\d(?:\.\d{1,6})?)?))? ?(?:Z|UTC|([+-]\d\d(?::?[0-5]\d)?))?",
+    re.ASCII | re.IGNORECASE,
+)
+
+
+class Period(NamedTuple):
+    first_us: int
+    last_us: int
+
+
+def period_of(text: str) -> Period:
+    """Parse a moment, or a date, which means its whole day. Without a zone it is UTC. Raises ValueError."""
+    match = _DATE.fullmatch(text.strip())
+    if match is None:
+        raise ValueError(f"{text!r} is not a date; write for example 2027-01-03, or 2027-01-03T14:30+01:00")
+    day, time, zone = match.groups()
+    try:
+        moment = datetime.fromisoformat(f"{day}T{time or '00:00'}{zone or 'Z'}")
+    except ValueError as error:
+        raise ValueError(f"{text!r} is not a date: {error}") from None
+    first_us = (moment - _EPOCH) // timedelta(microseconds=1)
+    return Period(first_us, first_us if time else first_us + 86_400_000_000 - 1)
 
 
 @overload

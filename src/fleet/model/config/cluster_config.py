@@ -189,7 +189,10 @@ class ClusterConfig(ReservationKeys):
         "", list_of(_POOL), "storage pools in which only the namespace `system` gets new disks"
     )
     show_nodes_to_tenants: bool = key("false", FLAG, "show tenants the names and figures of nodes in explanations")
-    events_retention_days: int = key("90", _DAYS, "days the audit events and finished operations are kept")
+    events_retention_days: int = key(
+        "90", _DAYS, "days the finished operations, and events without an author, are kept"
+    )
+    audit_retention_days: int = key("400", _DAYS, "days the audit log is kept; never shorter than other events")
     usage_retention_days: int | str = key(
         "events", or_word(_DAYS, "events"), "days the hourly `usage` events are kept; never longer than other events"
     )
@@ -210,6 +213,10 @@ class ClusterConfig(ReservationKeys):
     @property
     def ratios(self) -> Ratios:
         return Ratios(self.cpu_overcommit_ratio, self.ram_overcommit_ratio, self.disk_overcommit_ratio)
+
+    @property
+    def audit_days(self) -> int:
+        return max(self.audit_retention_days, self.events_retention_days)
 
     @property
     def usage_days(self) -> int:

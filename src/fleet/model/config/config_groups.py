@@ -103,6 +103,7 @@ CLUSTER_GROUPS: Final = (
         title="Housekeeping",
         explanation="How long fleet keeps its records, and how often it checks them.",
         keys=(
+            "AUDIT_RETENTION_DAYS",
             "EVENTS_RETENTION_DAYS",
             "USAGE_RETENTION_DAYS",
             "DECISIONS_RETENTION_DAYS",

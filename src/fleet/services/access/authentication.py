@@ -28,7 +28,7 @@ from fleet.ledger.capacity import cluster
 from fleet.ledger.db.database import Database
 from fleet.ledger.nodes import node_tokens
 from fleet.ledger.records import events
-from fleet.ledger.records.access import ended_tokens, namespace_keys, namespaces
+from fleet.ledger.records.access import ended_tokens, namespace_keys, namespaces, sign_ins
 from fleet.ledger.records.access import sessions as stored_sessions
 from fleet.ledger.records.access.namespace_keys import Credential
 from fleet.ledger.records.access.namespaces import NamespaceView
@@ -199,6 +199,8 @@ class Authenticator:
         seconds = TOKEN_SECONDS if found.left_us is None else min(TOKEN_SECONDS, found.left_us // 1_000_000)
         if seconds < 1:
             raise Unauthenticated(_WRONG_KEY)
+        by = Caller(namespace=namespace, key=found.name).by
+        sign_ins.record_key(self.database, by, {"namespace": namespace, "key": found.name, "address": address})
         return self._issue({"ns": namespace, "key": found.name, "made": found.created_at_us}, seconds, found.rights)
 
     def session(self, secret: str, address: str) -> SessionGrants:

@@ -17,7 +17,7 @@ from fleet.ledger.records.access import namespaces
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instance_queries import instance_names
 from fleet.ledger.records.instances import InstanceView, NewInstance
-from fleet.model.access.actor import Actor
+from fleet.model.access.actor import UNKNOWN, Actor
 from fleet.model.base.arch import effective_arch
 from fleet.model.capacity.admission import Admitted
 from fleet.model.data_disks import as_stored
@@ -168,7 +168,7 @@ def record_instance(
             disk_ids=disk_identity.of_listed(domain.disk_ids or {}, domain.data_disks),
             cdrom_ids=cdroms.ids_named(db, request.cdroms),
             needs_free_name=needs_free_name,
-            by=by,
+            by=by if was_foreign else UNKNOWN,  # whoever finds a guest of fleet again has not created it
         ),
         events=(Event("instance", domain.uuid, "instance adopted", {"node": node.name, "origin": str(origin)}, by=by),),
     )

@@ -107,7 +107,7 @@ def record_absent(ctx: NodeAccess, node: ComparedNode, entry: ExpectedInstance, 
         facts = facts_without_domain(instance) if instance else {}
         change = replace(change, to_state=InstanceState.ERROR, error=error, guest=facts)
     events = events_of(node, entry.uuid, ABSENT, {"node": node.name}, by)
-    return submit(ctx, Plan(charge=ReleaseCharges(entry.uuid, {}), changes=(change,), events=events))
+    return submit(ctx, Plan(charge=ReleaseCharges(entry.uuid, {}, by=by), changes=(change,), events=events))
 
 
 def record_disk_size(scope: NodeScope, found: DomainDifference, by: Actor) -> bool:

@@ -69,7 +69,7 @@ def get(db: Database, backtest_id: str) -> Backtest:
 
 def cancel(db: Database, caller: Caller, backtest_id: str) -> Backtest:
     """The process ends at the next heartbeat."""
-    backtests.end(db, backtest_id, BacktestState.CANCELLED, error=f"cancelled by {caller.by}")
+    backtests.cancel(db, backtest_id, caller.by)
     return get(db, backtest_id)
 
 

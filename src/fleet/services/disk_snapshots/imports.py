@@ -34,7 +34,7 @@ from fleet.model.snapshots.disk_snapshot import (
     DiskSnapshotState,
 )
 from fleet.services.base.context import Context
-from fleet.services.disk_snapshots import catalogue, checks, limits
+from fleet.services.disk_snapshots import audit_entries, catalogue, checks, limits
 from fleet.services.disk_snapshots.sharing import proven_store
 from fleet.services.disk_snapshots.store import DiskSnapshotStore, Manifest, Upload, store_errors
 from fleet.storage.firmware_state import HEADER_BYTES, has_header
@@ -67,6 +67,8 @@ def begin(
     disks: Sequence[Disk],
     contents: Mapping[str, Content],
     variables: Content | None = None,
+    *,
+    by: Actor,
 ) -> DiskSnapshot:
     """`disks` has the root disk first, and `contents` the file of each by its name."""
     db = ctx.database
@@ -85,7 +87,8 @@ def begin(
             return earlier
     _require_possible(ctx, store, snapshot, snapshot.stored_bytes)
     snapshot = replace(snapshot, image_id=images.remember(db, _image_of(ctx, wanted)))
-    if isinstance(apply(db, [Plan(disk_snapshot=Adding(snapshot))])[0], Outdated):
+    event = audit_entries.event_of(snapshot, "snapshot import begun", by)
+    if isinstance(apply(db, [Plan(disk_snapshot=Adding(snapshot), events=(event,))])[0], Outdated):
         _require_free_name(db, snapshot)
         raise Conflict(f"namespace {wanted.namespace} is being changed by others; try again")
     try:  # concurrent imports have passed the same checks, and only now see each other

@@ -4,9 +4,11 @@ from typing import Final, NamedTuple
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.snapshots import disk_snapshots, snapshot_checks
+from fleet.model.access.actor import Actor
 from fleet.model.errors import Conflict
 from fleet.model.snapshots.disk_snapshot import Damage, DiskSnapshot
 from fleet.services.base.context import Context
+from fleet.services.disk_snapshots import audit_entries
 from fleet.services.disk_snapshots.sharing import proven_store
 
 TENANT_REQUESTS_MAX: Final = 2  # open ones of a namespace; all requests wait in one line
@@ -18,11 +20,12 @@ class DamagedFile(NamedTuple):
     damage: Damage
 
 
-def request(ctx: Context, snapshot: DiskSnapshot, *, is_admin: bool) -> None:
+def request(ctx: Context, snapshot: DiskSnapshot, *, is_admin: bool, by: Actor) -> None:
     """Only the admin repairs files, so only the admin's request makes an open one begin again."""
     proven_store(ctx)  # otherwise the request would wait without a reason
     open_max = None if is_admin else TENANT_REQUESTS_MAX
-    if not snapshot_checks.request(ctx.database, snapshot, anew=is_admin, open_max=open_max):
+    event = audit_entries.event_of(snapshot, "snapshot verification requested", by)
+    if not snapshot_checks.request(ctx.database, snapshot, anew=is_admin, open_max=open_max, event=event):
         problem = f"{TENANT_REQUESTS_MAX} snapshots of namespace {snapshot.namespace} are being verified"
         raise Conflict(f"{problem}; wait until one is done", state="verify_limit")
 

@@ -10,7 +10,9 @@ from sqlalchemy import Connection
 
 from fleet.config.notify_file import NotifyFile
 from fleet.ledger.db.database import Database
+from fleet.ledger.records import events
 from fleet.ledger.records.control_plane import notification_tests, outbox, reconcilers
+from fleet.model.access.actor import Actor
 from fleet.model.conditions.notify_lines import first_problems
 from fleet.model.errors import Conflict, NoSuch
 from fleet.services.notifications import sending, wording
@@ -44,7 +46,7 @@ class TargetTest:
     results: Sequence[TargetResult]
 
 
-def start(db: Database, test_id: str) -> TargetTest:
+def start(db: Database, test_id: str, *, by: Actor) -> TargetTest:
     present = reconcilers.present(db)
     down = reconcilers.notifying(db, KNOWN_DAYS * 86_400).difference(present)
     if not present and not down:
@@ -56,6 +58,7 @@ def start(db: Database, test_id: str) -> TargetTest:
             notification_tests.add(conn, test_id, host, None)
         for host in down:
             notification_tests.add(conn, test_id, host, [asdict(TargetResult(host, None, DOWN))])
+        events.record(conn, "cluster", "cluster", "test notification requested", {}, by=by)
 
     db.unit(store)
     return read(db, test_id)

@@ -75,7 +75,7 @@ def _next_plan(ctx: Context, node: NodeView, uuid: str, task: Task) -> Plan | No
     # A delete stays open, so that the node removes the domain when it returns.
     deletes = [operation for operation in queue if operation.kind is OperationKind.DELETE]
     endings = [replace(fenced_ending(operation), reason=cause) for operation in queue if operation not in deletes]
-    release = ReleaseCharges(uuid, {"lost": True})
+    release = ReleaseCharges(uuid, {"lost": True}, by=task.by)
     if instance.state is InstanceState.DELETING:
         # A delete that waited behind a migration is still on the source.
         behind = [Handover.of(delete, node.node_id) for delete in deletes if delete.node_id != node.node_id]

@@ -82,7 +82,7 @@ def _next_plan(ctx: Context, node: NodeView, uuid: str, by: Actor) -> Plan:
         is_charged_here = operations.charged_node(db, uuid) == node.node_id
         if not is_charged_here:
             return Plan(changes=endings_of(here, why))
-        return Plan(charge=ReleaseCharges(uuid, {}), changes=(*_back_to_source(here), *endings_of(here, why)))
+        return Plan(charge=ReleaseCharges(uuid, {}, by=by), changes=(*_back_to_source(here), *endings_of(here, why)))
 
     as_read = InstanceChange(uuid=uuid, states={instance.state}, as_of_us=instance.updated_at_us)
     if instance.node_id is not None and instance.node_id != node.node_id:
@@ -96,7 +96,7 @@ def _next_plan(ctx: Context, node: NodeView, uuid: str, by: Actor) -> Plan:
     else:
         ended = loss.loss_of(instance, queue, why)
     return Plan(
-        charge=ReleaseCharges(uuid, {"lost": True}),
+        charge=ReleaseCharges(uuid, {"lost": True}, by=by),
         changes=(ended, *endings_of(pointless, why)),
         disk_snapshot=loss.rotation_after_loss(uuid, queue),
         events=(Event("instance", uuid, "instance lost with its node", {"node": node.name}, "error", by=by),),

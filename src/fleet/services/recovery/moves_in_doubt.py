@@ -176,7 +176,7 @@ def _record_on_other_node(ctx: Context, instance: InstanceView, clean_up: Operat
     as_read = _as_read(instance)
     if clean_up.node_id == instance.node_id:
         lost = replace(as_read, node_id=other)
-        submit(ctx, Plan(charge=ReleaseCharges(uuid, {"lost": True}), changes=(lost,)))
+        submit(ctx, Plan(charge=ReleaseCharges(uuid, {"lost": True}, by=RECOVERY), changes=(lost,)))
         return
 
     # Like every guest that is found on a node, it is charged there even without room. `record` keeps the charge's size.

@@ -15,6 +15,7 @@ from fleet.ledger.plan import Plan, ReleaseCharges
 from fleet.ledger.records import instances, operations
 from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import Ending, Handover
+from fleet.model.access.actor import RECOVERY
 from fleet.model.errors import Conflict
 from fleet.model.lifecycle import InstanceState
 from fleet.model.nodes.node import NodeState
@@ -88,7 +89,7 @@ def _plan(ctx: Context, stranded: Stranded) -> Plan:
     as_read = InstanceChange(uuid=instance.uuid, states={instance.state}, as_of_us=instance.updated_at_us)
     if instance.state is InstanceState.DELETING and instance.node_id == stranded.node_id:
         deleted = replace(as_read, to_state=InstanceState.DELETED)
-        return Plan(charge=ReleaseCharges(instance.uuid, {"lost": True}), changes=(deleted, *left))
+        return Plan(charge=ReleaseCharges(instance.uuid, {"lost": True}, by=RECOVERY), changes=(deleted, *left))
     return Plan(changes=(as_read, *left))
 
 

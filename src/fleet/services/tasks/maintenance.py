@@ -199,12 +199,12 @@ def _has_driver(ctx: Context, node: str) -> bool:
     return view is not None and view.backend not in WITHOUT_DRIVER
 
 
-def resume(ctx: Context) -> None:
+def resume(ctx: Context, *, by: Actor) -> None:
     """End the pause after a wave. This is safe to repeat."""
     found = latest(ctx)
     wave = found.wave_to_resume
     if wave is not None:
-        ctx.database.unit(lambda conn: maintenance_nodes.resume(conn, found.task, wave))
+        ctx.database.unit(lambda conn: maintenance_nodes.resume(conn, found.task, wave, by))
 
 
 def cancel(ctx: Context, *, expected: Values | None = None, by: Actor) -> None:

@@ -109,7 +109,7 @@ export const operationTable = (operations, { withInstance = false } = {}) =>
       ]),
     State: (operation) => [workBadge(operation.state), status(operation)],
     Node: ({ node }) => nodeLink(node),
-    Started: (operation) => when(operation.created_at),
+    Started: (operation) => [when(operation.created_at), el("small", operation.requested_by)],
     Action: operations.some(control) && control,
   });
 

@@ -1,4 +1,4 @@
-// The audit log: who has changed what in the cluster.
+// The audit log: who has changed or read what in the cluster.
 
 import { Problem, get } from "../lib/api.js";
 import { el } from "../lib/dom.js";
@@ -13,12 +13,25 @@ const CLUSTER_PAGES = new Map([
   ["config", ["Settings", "settings"]],
   ["images", ["Images", "images"]],
 ]);
+const DATE = /^\d{4}-\d\d-\d\d(?<time>[T ]\d\d:\d\d(:\d\d)?)?$/;
+const TYPES = "instance node namespace claim cluster snapshot key person group image network setting".split(" ");
 
-function seconds(label, text) {
+/** The parameter for an age or a date. A date without a zone is in the browser's time, like the table. */
+function bound(name, label, text) {
+  if (!text) return {};
+  const local = text.match(DATE);
+  if (local) {
+    const wholeDay = name === "since" ? "T00:00" : "T23:59:59.999";
+    const moment = new Date(local.groups.time ? text.replace(" ", "T") : text + wholeDay);
+    const exists = moment.getDate() === Number(text.slice(8, 10));
+    if (!exists) throw new Problem(400, { detail: `${label}: ${text} is not a date` });
+    return { [name]: moment.toISOString() };
+  }
+  if (/^\d{4}-/.test(text)) return { [name]: text };
   try {
-    return text && String(TIME.parse(text));
+    return { [`${name}_seconds`]: String(TIME.parse(text)) };
   } catch ({ message }) {
-    throw new Problem(400, { detail: `${label}: ${message}` });
+    throw new Problem(400, { detail: `${label}: ${message}, or a date such as 2027-01-03` });
   }
 }
 
@@ -27,10 +40,10 @@ async function load(cursor, query) {
     by: query.by,
     object_type: query.type,
     object_id: query.object,
-    message: query.message,
+    message: query.events === "sign-ins" ? "signed in" : query.message,
     level: query.level,
-    since_seconds: seconds("Newer than", query.since),
-    until_seconds: seconds("Older than", query.until),
+    ...bound("since", "Newer than", query.since),
+    ...bound("until", "Older than", query.until),
     acts: String(!query.events),
     newest_first: String(!query.order),
   };
@@ -78,13 +91,13 @@ const auditTable = (events) =>
 
 const FILTERS = [
   { name: "by", label: "By", placeholder: "ann or system/ann" },
-  { name: "type", label: "Type of object", choices: ["instance", "node", "namespace", "claim", "cluster"] },
+  { name: "type", label: "Type of object", choices: TYPES },
   { name: "object", label: "Object", placeholder: "name or uuid" },
   { name: "message", label: "Stored message", placeholder: "node *" },
   { name: "level", label: "Level", choices: ["info", "warning", "error"] },
-  { name: "since", label: "Newer than", placeholder: "12h" },
-  { name: "until", label: "Older than", placeholder: "7d" },
-  { name: "events", label: "Events", unset: "with an author", choices: ["all"] },
+  { name: "since", label: "Newer than", placeholder: "12h or 2027-01-03" },
+  { name: "until", label: "Older than", placeholder: "7d or 2027-01-31" },
+  { name: "events", label: "Events", unset: "with an author", choices: ["sign-ins", "all"] },
   { name: "order", label: "First", unset: "newest", choices: ["oldest"] },
 ];
 

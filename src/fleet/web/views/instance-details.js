@@ -44,7 +44,7 @@ const machine = (instance) =>
     ...(instance.hardware && heldHardware(instance.hardware)),
     ...virtualHardwareLines(instance),
     Origin: instance.origin !== "created" && instance.origin,
-    Created: when(instance.created_at),
+    Created: [when(instance.created_at), instance.created_by && ` by ${instance.created_by}`],
   });
 
 function network(instance, nameOf) {

@@ -47,7 +47,7 @@ const overview = (instance, nameOfNetwork) =>
     Networks: instance.networks.map(nameOfNetwork).join(", "),
     Tags: tagLinks(instance),
     Namespace: namespaceLink(instance.namespace),
-    Created: when(instance.created_at),
+    Created: [when(instance.created_at), instance.created_by && ` by ${instance.created_by}`],
   });
 
 function notes(instance) {

@@ -67,6 +67,7 @@ sf_mariadb_table_grants:
   events: *append_only
   fencings: {api: [SELECT, INSERT], reconciler: *all}
   forgotten_events: {api: [SELECT], reconciler: &no_delete [SELECT, INSERT, UPDATE]}
+  former_names: {api: *no_delete, reconciler: *all}
   grants: {api: *all, reconciler: [SELECT:suspended]}
   group_turns: {api: *all, reconciler: []}
   idempotency_keys: {api: *all, reconciler: [SELECT:namespace, SELECT:idempotency_key, SELECT:created_at, DELETE]}

@@ -10,6 +10,7 @@ from sqlalchemy.exc import IntegrityError
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, to_json
+from fleet.ledger.records import events
 from fleet.model.access.actor import Actor
 
 KEPT: Final = 20
@@ -74,6 +75,7 @@ def begin(db: Database, backtest_id: str, request: Mapping[str, Any], by: Actor)
         if earlier and earlier[0].state is BacktestState.FAILED:  # an abandoned one is still marked as active
             END.run(conn, id=earlier[0].id, state=BacktestState.FAILED.value, error=ABANDONED, report=None)
         INSERT.run(conn, id=backtest_id, by=by, request=to_json(request))
+        events.record(conn, "cluster", "cluster", "backtest started", {"backtest": backtest_id}, by=by)
         if outdated := [backtest.id for backtest in earlier[KEPT - 1 :]]:
             DELETE.run(conn, ids=outdated)
         return True
@@ -87,6 +89,17 @@ def begin(db: Database, backtest_id: str, request: Mapping[str, Any], by: Actor)
 def note_progress(db: Database, backtest_id: str, percent: int) -> bool:
     """Return False if the back-test has ended."""
     return bool(db.unit(lambda conn: PROGRESS.run(conn, id=backtest_id, percent=percent).rowcount))
+
+
+def cancel(db: Database, backtest_id: str, by: Actor) -> None:
+    """This has no effect on a back-test that has ended."""
+
+    def work(conn: Connection) -> None:
+        ending = {"state": BacktestState.CANCELLED.value, "error": f"cancelled by {by}", "report": None}
+        if END.run(conn, ending, id=backtest_id).rowcount:
+            events.record(conn, "cluster", "cluster", "backtest cancelled", {"backtest": backtest_id}, by=by)
+
+    db.unit(work)
 
 
 def end(

@@ -94,7 +94,14 @@ class Check:
         return StoredFile(self.snapshot_uuid, self.part)
 
 
-def request(db: Database, snapshot: DiskSnapshot, *, anew: bool = False, open_max: int | None = None) -> bool:
+def request(
+    db: Database,
+    snapshot: DiskSnapshot,
+    *,
+    anew: bool = False,
+    open_max: int | None = None,
+    event: events.Event | None = None,
+) -> bool:
     """False: its namespace has `open_max` other requests. With `anew`, what an open request has read is read again."""
 
     def work(conn: Connection) -> bool:
@@ -103,6 +110,8 @@ def request(db: Database, snapshot: DiskSnapshot, *, anew: bool = False, open_ma
             if OTHER_REQUESTS.scalar(conn, namespace=snapshot.namespace, uuid=snapshot.uuid) >= open_max:
                 return False
         REQUEST.run(conn, uuid=snapshot.uuid, anew=anew)
+        if event is not None:
+            event.write(conn)
         return True
 
     return db.unit(work)

@@ -182,7 +182,7 @@ def failed(operation: HeldOperation, error: Text, *, is_absent: bool) -> WorkRes
     leased = operation.leased
     state, error = operation.ending(error)
     change = operation.change(states={InstanceState.CREATING}, to_state=InstanceState.ERROR, error=error)
-    release = ReleaseCharges(leased.instance_uuid, {"operation": leased.uuid}) if is_absent else None
+    release = ReleaseCharges(leased.instance_uuid, {"operation": leased.uuid}, by=operation.by) if is_absent else None
     note = "released" if release else "kept until the node proves that no domain is there"
     event = operation.event("instance create failed", "error", attempts=leased.attempts, error=error, charge=note)
     operation.commit(Plan(charge=release, changes=(change,), events=(event,)), state, error=error)

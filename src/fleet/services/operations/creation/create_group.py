@@ -41,6 +41,7 @@ from fleet.services.operations.creation.new_instance import (
     Creation,
     finish,
     prepare,
+    record_refusal,
     replayed,
     with_ids,
     with_image,
@@ -162,6 +163,7 @@ def _create(
         if plan.obstacle is not None:
             refusal = group_search.refusal_of(ctx, group, plan)
             placed_event.log_refused(creations[0].uuid, namespace, refusal, by=by)
+            record_refusal(ctx, creations[0], refusal)
             return refusal
 
         candidates = list(candidates_of(ctx, view, [new.applicant for new in creations], plan.members))

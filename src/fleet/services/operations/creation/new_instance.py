@@ -1,6 +1,7 @@
 """A new instance, from its checks to its response. Creates, forks and the wait queue share these steps."""
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, fields, replace
 from typing import Any, Final
 from uuid import UUID
@@ -8,16 +9,17 @@ from uuid import UUID
 from fleet.ledger.capacity import locked_neighbours
 from fleet.ledger.plan import AddCharge, Outdated, Plan
 from fleet.ledger.records import images
-from fleet.ledger.records.events import Event
+from fleet.ledger.records.events import Event, store
 from fleet.ledger.records.instance_queries import instance_names
 from fleet.ledger.records.instances import NewInstance
 from fleet.ledger.records.operations import NewOperation
 from fleet.ledger.records.requests.idempotency import Keyed
+from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.ledger.records.snapshots.disk_snapshots import Reading
 from fleet.model.access.actor import FLEET, Actor
 from fleet.model.capacity.capacity import EXTERNAL_SETTLES_SECONDS
 from fleet.model.capacity.ceilings import under_ceilings
-from fleet.model.errors import NoSuch
+from fleet.model.errors import DatabaseUnavailable, NoSuch
 from fleet.model.image import Image
 from fleet.model.instances.new_virtual_hardware import with_virtual_hardware
 from fleet.model.lifecycle import InstanceState, OperationKind
@@ -38,12 +40,13 @@ from fleet.model.request import (
 from fleet.model.scheduling.affinity import DEPRECATED_EVENT
 from fleet.model.scheduling.neighbour_rules import warnings_of
 from fleet.model.snapshots.descent import new_disk
+from fleet.model.snapshots.disk_snapshot import DiskSnapshot
 from fleet.model.storage import closed_pools
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.base.declared_resources import drop_zero_amounts
 from fleet.services.base.time_zones import require_known_clock
-from fleet.services.disk_snapshots import catalogue, history, reading
+from fleet.services.disk_snapshots import audit_entries, catalogue, history, reading
 from fleet.services.images import cdroms
 from fleet.services.operations.creation import addresses, joining
 from fleet.services.scheduling import misspellings, nothing_to_boot, over_claim, placed_event, survival_proof
@@ -55,6 +58,7 @@ from fleet.services.scheduling.place import Placed, Refusal, place
 NOT_MADE: Final = "fleet will not create the machine: its node has no worker"
 AWAITS_WORKER: Final = "the create waits for the node's worker, which has never reported"
 NO_SEED: Final = "without a seed, the guest does not learn its addresses; set them by hand (`fleet instance show`)"
+REFUSED: Final = "instance create refused"
 NAME_DIGITS: Final = 12  # of its uuid, in the name of an instance whose request gives none
 _JUST_DELETED: Final = {"snapshot": "snapshot", "cdrom": "image"}  # by the kind of row that a plan has missed
 
@@ -92,6 +96,7 @@ class Creation:
     applicant: Applicant
     operation_id: str  # empty for an external instance
     keyed: Keyed | None = None
+    snapshot: DiskSnapshot | None = None  # from which its disks come
 
     @property
     def uuid(self) -> str:
@@ -100,6 +105,11 @@ class Creation:
     @property
     def by(self) -> Actor:
         return self.instance.by
+
+    @property
+    def may_wait(self) -> bool:
+        """Whether the wait queue has the last word on a refusal."""
+        return bool(self.instance.request.wait_for_capacity_seconds or self.instance.request.make_room)
 
     @property
     def placed_state(self) -> InstanceState:
@@ -152,6 +162,8 @@ class Creation:
             )
         if nothing_to_boot.lacks_image(self.applicant.request, on.attributes):
             events += (Event("instance", self.uuid, nothing_to_boot.EVENT, {"node": on.node}, "warning", by=FLEET),)
+        if self.snapshot is not None:
+            events += audit_entries.copy_events(self.snapshot, self.uuid, self.by)
         backend = on.attributes.backend
         if not request.external and (backend in WITHOUT_DRIVER or on.attributes.awaits_worker()):
             message = NOT_MADE if backend in WITHOUT_DRIVER else AWAITS_WORKER
@@ -208,6 +220,7 @@ def with_ids(
     if not request.is_named:
         request = request.model_copy(update={"name": f"{request.name}-{UUID(uuid).hex[:NAME_DIGITS]}"})
     in_drives = cdroms.named_in(ctx.database, request.cdroms)
+    snapshot = disk_snapshots.get(ctx.database, request.snapshot) if request.snapshot else None
     instance = NewInstance(
         uuid=uuid,
         namespace=namespace,
@@ -224,7 +237,7 @@ def with_ids(
     operation_id = "" if request.external else ctx.new_uuid()
     placement = placement_request(namespace, request, image, in_drives, **snapshot_needs(ctx, request), **further)
     applicant = Applicant(request=placement, instance_uuid=uuid, decision_id=ctx.new_uuid())
-    return Creation(instance=instance, applicant=applicant, operation_id=operation_id, keyed=keyed)
+    return Creation(instance=instance, applicant=applicant, operation_id=operation_id, keyed=keyed, snapshot=snapshot)
 
 
 def place_new(
@@ -242,9 +255,18 @@ def place_new(
     if "network_access" in placed.counts:  # the record may be newer than the first check
         joining.checked(ctx, new.instance.namespace, new.instance.request)
     placed_event.log_refused(new.uuid, new.instance.namespace, placed, by=new.by)
+    if not new.may_wait:
+        record_refusal(ctx, new, placed)
     if placed.code == "out_of_capacity" and placed.frame is not None and not new.instance.request.make_room:
         request_node(ctx, new.applicant.request, placed.frame)
     return replace(placed, extra={**placed.extra, "instance_uuid": new.uuid})
+
+
+def record_refusal(ctx: Context, new: Creation, refusal: Refusal) -> None:
+    """The instance never exists, so the entry goes to its namespace. Without a database, the log has the refusal."""
+    payload = {"instance": new.uuid, "name": new.instance.request.name, "code": refusal.code}
+    with suppress(DatabaseUnavailable):
+        store(ctx.database, Event("namespace", new.instance.namespace, REFUSED, payload, "warning", by=new.by))
 
 
 def finish(ctx: Context, new: Creation, placed: Placed) -> Created:

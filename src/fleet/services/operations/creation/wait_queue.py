@@ -20,6 +20,7 @@ from fleet.ledger.records import images, instances
 from fleet.ledger.records.events import Event
 from fleet.ledger.records.instances import InstanceChange, NewInstance
 from fleet.ledger.records.requests import waiting
+from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.ledger.records.task_state import tasks
 from fleet.model.access.actor import FLEET
 from fleet.model.capacity.admission import Stage
@@ -37,7 +38,13 @@ from fleet.placement.pipeline import decide_on
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.operations.creation import joining
-from fleet.services.operations.creation.new_instance import Created, Creation, placement_request, snapshot_needs
+from fleet.services.operations.creation.new_instance import (
+    Created,
+    Creation,
+    placement_request,
+    record_refusal,
+    snapshot_needs,
+)
 from fleet.services.scheduling import over_claim
 from fleet.services.scheduling.auto_spawn import request_node
 from fleet.services.scheduling.decided import Applicant, Candidate
@@ -59,12 +66,15 @@ def join(ctx: Context, new: Creation, refusal: Refusal, task: Task | None = None
     """Store a refused instance as pending if it asks to wait, or if a task makes room for it."""
     can_help = refusal.transient and refusal.code in {"out_of_capacity", "placement_busy", "range_full"}
     if not (task or (can_help and new.instance.request.wait_for_capacity_seconds)):
+        if new.may_wait:
+            record_refusal(ctx, new, refusal)
         return refusal
     request = new.applicant.request
     amounts = request.amounts(ctx.configuration().instance_overhead_mb)
     bill = Bill(change=amounts, resources=totals_of(request.needs))
     over_quota = _refusal_by_quota(ctx, new.instance.namespace, bill)
     if over_quota is not None:
+        record_refusal(ctx, new, over_quota)
         return over_quota
     response = Created(
         uuid=new.uuid,
@@ -130,6 +140,7 @@ def _read_pending(ctx: Context, uuid: str, *, holds_room: bool = False) -> _Pend
         instance=NewInstance(uuid=uuid, namespace=instance.namespace, request=request, by=instance.created_by),
         applicant=Applicant(request=placement, instance_uuid=uuid, decision_id=ctx.new_uuid(), keeps_refusal=False),
         operation_id=operation_id,
+        snapshot=disk_snapshots.get(ctx.database, request.snapshot) if request.snapshot else None,
     )
     return _Pending(creation, instance.revision, lowered)
 

@@ -219,6 +219,6 @@ def done(operation: HeldOperation, kept_path: Text | None) -> WorkResult:
     release = None
     if _undoes_fork(operation):
         operation.require_charge()
-        release = ReleaseCharges(operation.instance_uuid, {"operation": operation.leased.uuid})
+        release = ReleaseCharges(operation.instance_uuid, {"operation": operation.leased.uuid}, by=operation.by)
     operation.commit(Plan(charge=release, events=kept))
     return WorkResult.DONE

@@ -173,7 +173,7 @@ def _delete_at_once(ctx: Context, instance: InstanceView, step: str, by: Actor) 
         on_return = _new_delete(ctx, instance, charged_node, step, by)
     elif instance.state is InstanceState.LOST or (instance.node_id is not None and not instance.external):
         deleted = replace(deleted, lost_from=DELETED_WITHOUT_NODE)
-    release = None if instance.node_id is None else ReleaseCharges(uuid, why)
+    release = None if instance.node_id is None else ReleaseCharges(uuid, why, by=by)
     return Plan(charge=release, changes=(deleting, deleted), operation=on_return, events=(event,))
 
 
@@ -280,7 +280,7 @@ def done(operation: HeldOperation, kept_disks: Details) -> WorkResult:
     if operation.leased.others and _others(operation):  # the guest may be on its way to another node
         return _wait_for_others(operation)
     uuid = operation.instance_uuid
-    release = ReleaseCharges(uuid, {"operation": operation.leased.uuid})
+    release = ReleaseCharges(uuid, {"operation": operation.leased.uuid}, by=operation.by)
     deleted = InstanceChange(uuid=uuid, states={InstanceState.DELETING}, to_state=InstanceState.DELETED, optional=True)
     kept = kept_events(operation, "disks were not deleted", disks=kept_disks) if kept_disks else ()
     return operation.settle(Plan(charge=release, changes=(deleted,), events=kept))

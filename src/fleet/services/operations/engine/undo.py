@@ -15,6 +15,7 @@ from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import OperationUpdate
 from fleet.ledger.records.queue import migration
 from fleet.ledger.records.queue.migration import Reservation
+from fleet.model.access.actor import FLEET
 from fleet.model.lifecycle import InstanceState, OperationKind
 from fleet.model.operations.operation import (
     CHANGING_STEP,
@@ -64,7 +65,9 @@ def abort_move(
 
 def failed_fork(uuid: str, operation_uuid: str, why: str) -> Plan:
     """Return the plan for a fork that has left nothing on its node."""
-    return Plan(charge=ReleaseCharges(uuid, {"operation": operation_uuid}), changes=(never_created(uuid, why),))
+    return Plan(
+        charge=ReleaseCharges(uuid, {"operation": operation_uuid}, by=FLEET), changes=(never_created(uuid, why),)
+    )
 
 
 def disk_as_before(db: Database, instance: InstanceView, operation: StoredOperation) -> Plan:

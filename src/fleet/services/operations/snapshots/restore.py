@@ -43,7 +43,7 @@ from fleet.placement.explain.rehearsal import rehearse
 from fleet.queue.jobs import WakeUp
 from fleet.services.base.context import Context
 from fleet.services.base.features import require_feature
-from fleet.services.disk_snapshots import catalogue, history, reading
+from fleet.services.disk_snapshots import audit_entries, catalogue, history, reading
 from fleet.services.operations.acceptance import read_situation, require_accepted
 from fleet.services.operations.creation.new_instance import placement_request, with_image
 from fleet.services.operations.engine import awaited_copies, undo
@@ -170,7 +170,8 @@ def _plan(ctx: Context, choice: RestoreChoice, queue: Sequence[OperationView], b
     payload = {"operation": operation.uuid, **choice.as_payload()}
     level = "warning" if choice.warnings() else "info"
     event = Event("instance", instance.uuid, "instance restore requested", payload, level, by=by)
-    return Plan(changes=(unchanged,), operation=operation, disk_snapshot=Reading(snapshot.uuid), events=(event,))
+    events = (event, *audit_entries.copy_events(snapshot, instance.uuid, by))
+    return Plan(changes=(unchanged,), operation=operation, disk_snapshot=Reading(snapshot.uuid), events=events)
 
 
 def _require_growth_possible(queue: Sequence[OperationView]) -> None:
