@@ -172,6 +172,24 @@ def test_instance_changes_in_place_and_only_once(controller, admin):
     assert "sesame" not in played.output
 
 
+def test_admin_takes_a_protection_over_and_the_tenant_cannot_lift_it(controller, admin):
+    admin.namespaces.create("guarded")
+    login = {"api_namespace": "guarded", "api_key": admin.keys.create("guarded", "ansible").key}
+    web = partial(task, "instance", name="guarded-web")
+    played = controller.play(
+        {
+            "changed: the tenant protects": web(**SMALL, protected=True, **login),
+            "ok: and again": web(protected=True, **login),
+            "changed: the admin takes over": web(protected=True, namespace="guarded"),
+            "ok: the tenant does not take it back": web(protected=True, **login),
+            "failed: nor lifts it": web(protected=False, **login),
+        }
+    )
+
+    assert_outcomes(played)
+    assert admin.instances.find("guarded-web", namespace="guarded").protected_by == "admin"
+
+
 def test_old_instance_is_deleted_only_when_its_replacement_runs(controller, admin):
     db = partial(task, "instance", name="db")
     replace = partial(db, image="new", user_data=USER_DATA, replace=True)

@@ -208,7 +208,8 @@ def differences(old: Any, new: Any, at: str) -> Iterator[str]:
             yield f"{at}: {old!r} became {new!r}"
     elif isinstance(old, str) and (action := re.fullmatch(r"/instances/(\S+) actions \w+", at)):
         with_uuid = re.sub(r"(`fleet instance \w+) [^ `]+", rf"\1 {action[1]}", old)  # a name can be ambiguous
-        if new not in {old, with_uuid}:
+        with_holder = with_uuid.replace("protected; after `", "protected; after the admin's `")
+        if new not in {old, with_uuid, with_holder}:
             yield f"{at}: {old!r} became {new!r}"
     elif re.fullmatch(r"\S+/events items", at):
         yield from differences(without_idle_features(old), without_idle_features(new), f"{at} kept")

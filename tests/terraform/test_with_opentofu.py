@@ -376,6 +376,20 @@ def test_import_plans_no_change(cluster: Cluster, client: Client, tofu: Workspac
     assert "instance db belongs to the namespace system" in tofu.fail("plan").words
 
 
+def test_tenant_cannot_lift_the_admins_protection(client: Client, tofu: Workspace) -> None:
+    client.namespaces.create("shop")
+    key = client.keys.create("shop", "terraform").key
+    tofu.write(with_arguments("protected = true") + f'provider "fleet" {{\nnamespace = "shop"\nkey = "{key}"\n}}')
+    tofu.apply()
+    uuid = tofu.uuid("web")
+    assert tofu.stored("web")["attributes"]["protected_by"] == "owner"
+
+    client.instances.update(uuid, protected=True)
+    tofu.edit("protected = true", "protected = false")
+
+    assert "only the admin can lift that" in tofu.fail("plan").words
+
+
 def test_moves_failures_and_restores_plan_no_change(cluster: Cluster, client: Client, tofu: Workspace) -> None:
     tofu.write(DETAILED.replace("n1", "n2"))
     tofu.apply()

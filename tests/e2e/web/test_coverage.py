@@ -5,6 +5,7 @@ from contextlib import closing
 import pytest
 
 from fleet.ledger.db.database import Database
+from tests.servers import wait_until
 from tests.support.api.served import served_on
 from tests.support.ledger.fleet_setup import execute
 
@@ -66,3 +67,25 @@ def test_guests_are_counted_and_in_natural_order(served, admin, page):
 
     page.sees("1 uncovered, 29 waiting for a good snapshot.")
     assert page.texts("[data-label=Guest] a") == ["web-30", *names[:-1]]
+
+
+def test_admin_decides_on_a_weaker_policy(admin, served, page):
+    admin.post("/auth/namespaces", {"name": "lab"}).raise_for_status()
+    admin.call("PATCH", "/snapshot-policy?namespace=lab", {"every_seconds": 30 * 86400}).raise_for_status()
+    admin.call("PATCH", "/snapshot-policy", {"every_seconds": 86400}).raise_for_status()
+    page.sign_in("system", served.admin_key)
+    page.visit("coverage?namespace=lab")
+    page.sees("undecided")
+
+    page.activate("Accept")
+    page.activate("Accept")
+    page.sees("accepted")
+    assert page.fits()
+
+    page.activate("End")
+    page.activate("End")
+    wait_until(
+        lambda: admin.get("/snapshot-policy?namespace=lab").json()["namespace"] is None,
+        seconds=60,
+        what="it is removed",
+    )

@@ -1,7 +1,10 @@
 """The policy's snapshots of a deleted guest. The policy keeps two nights, and the guest goes at noon of the second."""
 
 import pytest
+from alembic.migration import MigrationContext
+from alembic.operations import Operations
 
+from fleet.ledger.migrations.versions import r0052_protection
 from fleet.ledger.records.snapshots import disk_snapshots, required_snapshots, snapshot_holds, snapshot_policies
 from fleet.model.access.actor import FLEET
 from fleet.model.base.timestamps import format_minute, iso
@@ -119,7 +122,9 @@ def test_snapshots_stay_while_the_delete_has_not_succeeded(site, shop, nights, u
 
 
 def test_snapshots_from_before_the_upgrade_stay_and_become_the_tenants(site, shop, nights, uuid):
-    execute(site.db, "UPDATE disk_snapshots SET may_expire = 0")
+    execute(site.db, "UPDATE disk_snapshots SET required = 0, may_expire = 0")
+    with site.db.migration_engine.begin() as conn, Operations.context(MigrationContext.configure(conn)):
+        r0052_protection.upgrade()
     assert delete(shop, nights, uuid) == []
     assert [(one["required"], one["expires_at"]) for one in shop.snapshots()] == 2 * [(True, None)]
 

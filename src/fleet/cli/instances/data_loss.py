@@ -41,7 +41,9 @@ def _what_stays(cli: CliContext, instance: Mapping[str, Any]) -> str:
     snapshot = last_snapshot(cli, instance)
     if snapshot is None:
         return "it has no usable snapshot"
-    return "; ".join([f"its snapshots stay, the last from {snapshot}", *delete_warnings(cli, instance)])
+    warnings = delete_warnings(cli, instance)
+    stay = "stay for now" if warnings else "stay"
+    return "; ".join([f"its snapshots {stay}, the last from {snapshot}", *warnings])
 
 
 def delete_warnings(cli: CliContext, instance: Mapping[str, Any]) -> list[str]:

@@ -210,7 +210,9 @@ class Domain(HasRecord):
         lists = {name: tuple(entry.get(name, ())) for name in ("gpu_uuids", "pci_addresses", "macs", "detached_disks")}
         lists["data_disks"] = disks_from_json(entry.get("data_disks"))
         hardware = Assignment.from_json(entry.get("hardware", {}))
-        return cls(**{**entry, **lists, "hardware": hardware, "state": DomainState(entry["state"])})
+        protector = Protector(entry["protected_by"]) if entry.get("protected_by") else None
+        enums = {"state": DomainState(entry["state"]), "protected_by": protector}
+        return cls(**{**entry, **lists, **enums, "hardware": hardware})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -14,7 +14,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.records import instances
 from fleet.ledger.records.snapshots import disk_snapshots, required_snapshots, snapshot_policies
 from fleet.ledger.records.snapshots.required_snapshots import Dated, Expiry
-from fleet.model.access.actor import FLEET
+from fleet.model.access.actor import RECONCILER
 from fleet.model.base.timestamps import format_minute
 from fleet.model.errors import Conflict
 from fleet.model.snapshots.snapshot_policy import CLUSTER
@@ -49,7 +49,7 @@ def advance(db: Database) -> None:
         snapshot = disk_snapshots.get(db, one.uuid) if one.expires else None
         if snapshot is not None and not _is_last_backup_of_heir(db, one):
             with suppress(Conflict):  # a disk is being made from it, or its date is withdrawn
-                disk_snapshots.delete(db, snapshot, reason=disk_snapshots.EXPIRY, by=FLEET)
+                disk_snapshots.delete(db, snapshot, reason=disk_snapshots.EXPIRY, by=RECONCILER)
 
 
 def _is_last_backup_of_heir(db: Database, dated: Dated) -> bool:

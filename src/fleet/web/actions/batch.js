@@ -54,7 +54,7 @@ const VERBS = {
     route: "DELETE /instances/{uuid}",
     requestFor: ({ uuid }) => ["DELETE", `/instances/${uuid}`],
     danger: true,
-    effect: () => notice("warn", "This destroys the guests and their disks. You cannot undo it. Snapshots stay."),
+    effect: () => notice("warn", "This destroys the guests and their disks, not their snapshots. You cannot undo it."),
     note: deleteNote,
   },
 };

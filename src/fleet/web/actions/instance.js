@@ -199,7 +199,7 @@ const remove = ({ uuid, origin, external, state }) => ({
     if (external) return el("p", "This releases the capacity. You must remove the machine yourself.");
     return [
       notice("warn", `This destroys the guest ${withDisks ? "and" : "but keeps"} its disks. You cannot undo it.`),
-      origin !== "adopted" && el("p", "Its snapshots stay."),
+      origin !== "adopted" && el("p", "Its snapshots are not deleted with it."),
     ];
   },
   request: (query) => ["DELETE", `/instances/${uuid}${queryString(query)}`],

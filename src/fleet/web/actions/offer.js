@@ -1,6 +1,6 @@
 // The button of an action on an instance. The API says in `actions` whether the instance accepts it now.
 
-import { get } from "../lib/api.js";
+import { get, session } from "../lib/api.js";
 import { el } from "../lib/dom.js";
 import { refusalSentence } from "../sentences/decisions.js";
 import { openMessage } from "../ui/dialog.js";
@@ -25,3 +25,6 @@ export function actionButton(instance, action, text, open, kind = "") {
   const attributes = { type: "button", key: text, onclick: askAgain, title, "aria-disabled": "true" };
   return el(`button.${kind}`, attributes, text);
 }
+
+/** Whether the user lifts the admin's protection, and deletes the snapshots that the cluster's policy requires. */
+export const mayWaive = () => session.permissions.includes("waive_safeguards");

@@ -14,7 +14,7 @@ import { followOperation } from "../ui/operation.js";
 import { transferStep } from "../ui/transfer.js";
 import { button, copyable, facts, notice, qualifiedName, warningsOf, when } from "../ui/widgets.js";
 import { openStop } from "./instance.js";
-import { actionButton, refusalOf } from "./offer.js";
+import { actionButton, mayWaive, refusalOf } from "./offer.js";
 
 const RANGE_BYTES = 8 * 2 ** 20; // the most that the API sends at once
 
@@ -231,7 +231,8 @@ const canRecreate = ({ imported, spoiled, instance_exists: exists }) => !importe
 /** `kind` is the class of the buttons. */
 export function snapshotActions(snapshot, kind = "") {
   const opener = (dialog) => () => openAction(dialog(snapshot));
-  const deleteButton = may("DELETE /snapshots/{snapshot}") && button("Delete", opener(remove), `${kind}.danger`);
+  const mayDelete = may("DELETE /snapshots/{snapshot}") && (!snapshot.required || mayWaive());
+  const deleteButton = mayDelete && button("Delete", opener(remove), `${kind}.danger`);
   if (snapshot.state !== "ready") return snapshot.imported && deleteButton; // An import has no operation to cancel.
   return [
     may("POST /instances/{uuid}/restore") && button("Restore", opener(restore), kind),

@@ -141,7 +141,13 @@ export function update(instance) {
     fields: [
       { name: "name", label: "Name", value: before.name, required: true },
       ...(maySchedule ? scheduleFields(before) : []),
-      { name: "protected", label: "Protect from deletion, rebuild and restore", type: FLAG, value: instance.protected },
+      {
+        name: "protected",
+        label: "Protect from deletion, rebuild and restore",
+        type: FLAG,
+        value: instance.protected,
+        hint: instance.protected_by === "admin" ? "Only the admin can lift this protection." : undefined,
+      },
       { name: "tags", label: "Tags", type: PAIRS, value: before.tags, hint: "Such as prod, role=db." },
       ...grouped("Shutdown and restart", instance.external ? [] : powerFields),
       ...grouped("Placement", [...constraintFields(instance), FORCE]),

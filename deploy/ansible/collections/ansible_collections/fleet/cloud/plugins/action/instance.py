@@ -280,6 +280,8 @@ class _Steps:
         if not (migrates and is_check):
             self._run.warn(*updated.warnings)
         self._run.record(instance_options.changeable(self._instance), instance_options.changeable(updated))
+        if "protected_by" in updated.changed:
+            self._run.record({"protected_by": self._instance.protected_by}, {"protected_by": updated.protected_by})
 
     def _change_interfaces(self, interfaces: dict[str, object], *, needs_stop: bool) -> None:
         is_check = self._run.is_check

@@ -120,6 +120,8 @@ def update_body(run: ModuleRun, instance: Instance) -> dict[str, Any]:
     current = changeable(instance)
     settings = run.given("name", "protected", *SETTINGS)
     body = {name: value for name, value in settings.items() if (value or None) != (current[name] or None)}
+    if settings.get("protected") and instance.protected_by == "owner":
+        body["protected"] = True  # the admin takes the protection over; for a tenant, nothing changes
     mappings = _wanted_mappings(run, instance.tags) | run.given("metadata")
     patches = {name: merge_patch(current[name], wanted) for name, wanted in mappings.items()}
     body |= {name: patch for name, patch in patches.items() if patch}
