@@ -4,7 +4,7 @@
 |-----------------------------------------------------|------------------------------------------------------|
 | an event about another instance, such as a fork     | no event                                             |
 | the instance or snapshot that its disks came from   | no such field                                        |
-| a uuid or `instance NAMESPACE/NAME` in a sentence   | `(hidden)`, together with a name before the uuid     |
+| a uuid, or the name of its successor, in a sentence | `(hidden)`, together with a name before the uuid     |
 | the use of the namespace or of a node               | the sentence or the event without that figure        |
 
 Whatever the caller reaches stays. Nothing here looks a hidden object up, so no answer depends on whether one exists.
@@ -22,6 +22,7 @@ from fleet.ledger.records.instances import InstanceView
 from fleet.model.access.reach import Reach
 from fleet.model.conditions.condition import Condition
 from fleet.model.operations.operation import OperationView
+from fleet.names import SYSTEM
 from fleet.services.access.caller import Caller
 from fleet.services.scheduling import redaction
 
@@ -33,7 +34,8 @@ _UUID: Final = r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}"
 _REFERENCE: Final = re.compile(
     rf"(?:{_NAME}/)?{_NAME} \((?P<named>{_UUID})\)"
     rf"|(?P<bare>{_UUID})"
-    rf"|(?<=\b[Ii]nstance )(?P<namespace>{_NAME})/(?P<name>{_NAME})"
+    # The sentences of `takeovers.why_replaced` and `second_copies.objection_to_boot`. Stored ones keep this form.
+    rf"|(?<=instance )(?:(?P<namespace>{_NAME})/)?(?P<name>{_NAME})(?= has replaced this|, and must not run twice)"
 )
 _USE: Final = (
     (re.compile(r" \(limit [^,()]+, used [^,()]+, requested [^,()]+\)"), ""),  # of `walk_events.no_capacity`
@@ -144,5 +146,5 @@ class TagView:
         if match["name"] is None:
             return self._reaches(match["named"] or match["bare"])
         assert self.reach is not None
-        is_own_namespace = match["namespace"] == self.reach.namespace
+        is_own_namespace = (match["namespace"] or SYSTEM) == self.reach.namespace
         return is_own_namespace and bool(instances.listing(self.db, self.reach, 1, name=match["name"]))
