@@ -46,8 +46,8 @@ def test_times_have_a_format() -> None:
 
 
 def test_states_are_enums() -> None:
-    # The `state` of OAuth is a random text.
-    states = {name: schema for name, schema in fields("state", "scheduling").items() if "sign_in" not in name}
+    states = fields("state", "scheduling")
+    del states["SignInFinishBody.state"]  # that of OAuth is a random text
 
     assert "InstanceAnswer.state" in states
     assert [

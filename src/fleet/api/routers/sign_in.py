@@ -40,13 +40,13 @@ router = make_router("namespaces", "/auth")
 Secret = Annotated[str, Field(min_length=1, max_length=255, description="The secret of a person's session")]
 
 
-class BeginBody(StrictModel):
+class SignInBeginBody(StrictModel):
     terminal_challenge: str | None = Field(
         None, pattern="^[0-9a-f]{64}$", description="For `fleet login`: the SHA-256 of the terminal's verifier"
     )
 
 
-class FinishBody(StrictModel):
+class SignInFinishBody(StrictModel):
     flow: str = Field(max_length=1024, description="From the beginning of this sign-in")
     state: str = Field(max_length=255, description="From the provider's redirect, like `code`")
     code: str = Field(min_length=1, max_length=4096)
@@ -121,7 +121,9 @@ async def show_sign_in(request: Request, ctx: ContextDep, auth: AuthenticatorDep
 
 @router.post("/sign-in/begin", operation_id="sign_in_begin", responses=errors(409), dependencies=_NOT_STORED)
 @needs(Permission.PUBLIC)
-async def begin_sign_in(request: Request, ctx: ContextDep, auth: AuthenticatorDep, body: BeginBody) -> BegunAnswer:
+async def begin_sign_in(
+    request: Request, ctx: ContextDep, auth: AuthenticatorDep, body: SignInBeginBody
+) -> BegunAnswer:
     """Return the provider's URL for a new sign-in, which must finish within ten minutes."""
     begin = partial(sign_in.begin, ctx.database, auth.secret, body.terminal_challenge)
     return BegunAnswer.of(await _with_provider(request, auth, begin))
@@ -129,7 +131,9 @@ async def begin_sign_in(request: Request, ctx: ContextDep, auth: AuthenticatorDe
 
 @router.post("/sign-in/finish", operation_id="sign_in_finish", responses=errors(409), dependencies=_NOT_STORED)
 @needs(Permission.PUBLIC)
-async def finish_sign_in(request: Request, ctx: ContextDep, auth: AuthenticatorDep, body: FinishBody) -> FinishedAnswer:
+async def finish_sign_in(
+    request: Request, ctx: ContextDep, auth: AuthenticatorDep, body: SignInFinishBody
+) -> FinishedAnswer:
     """Exchange the provider's code for a session. A person without a grant gets 403."""
     finish = partial(
         sign_in.finish,
