@@ -15,6 +15,7 @@ from tests.ansible.controller import Controller, task
 from tests.hypervisor.image_files import qcow2
 from tests.support.api.scripted_api import dead_host
 from tests.support.programs.preset_plane import NO_CACHE, make_namesake, mark_panicked, preset_plane
+from tests.support.services.mock_provider import MockProvider
 
 pytestmark = pytest.mark.system
 
@@ -413,6 +414,34 @@ def test_quota(controller, admin):
     left = played["changed: remove one"]["quota"]
     assert (left["limit_cpus"], left["limit_instances"], left["limit_resources"]) == (0, None, {"gpus": 1})
     assert admin.quotas.find("limited") is None
+
+
+def test_identity_provider_and_grant(controller, admin):
+    (controller.home / "first").write_text("sesame-one\n")
+    (controller.home / "second").write_text("sesame-two\n")
+    grant = partial(task, "grant", namespace="system", email="Kim@example.org")
+    with MockProvider() as mock:
+        provider = partial(task, "identity_provider", issuer=mock.issuer, client_id="fleet", url="https://f.example/")
+        played = controller.play(
+            {
+                "changed: check the provider": provider(check=True, client_secret_file="first"),
+                "changed: check the grant": grant(check=True, role="viewer"),
+                "changed: provider": provider(client_secret_file="first"),
+                "ok: same provider": provider(client_secret_file="first"),
+                "changed: check another secret": provider(check=True, client_secret_file="second"),
+                "changed: grant": grant(role="operator", tag="role=web"),
+                "ok: same grant": grant(role="operator", tag="role=web"),
+                "failed: check a tag on an owner": grant(check=True, role="owner", tag="role=web"),
+                "changed: check the deletion": grant(check=True, state="absent"),
+                "changed: deletion": grant(state="absent"),
+                "changed: removal": task("identity_provider", state="absent"),
+            },
+            "-vvv",
+        )
+
+    assert_outcomes(played)
+    assert "sesame-" not in played.output
+    assert (admin.identity_provider.find(), admin.grants.list(), admin.grants.people()) == (None, [], [])
 
 
 def test_custom_resources_and_their_limit(controller, admin):

@@ -40,6 +40,8 @@ COMMANDS: Final = {
     "node": ("cli.commands.node:app", "Register, inspect and cordon nodes (alias: host)."),
     "namespace": ("cli.commands.namespace:app", "Manage namespaces, which own instances. `system` is the admin."),
     "key": ("cli.commands.key:app", "Manage the API keys of a namespace."),
+    "grant": ("cli.commands.grant:app", "Give people and groups a role in a namespace (admin only)."),
+    "identity-provider": ("cli.commands.identity_provider:app", "Name the provider for sign-in (admin only)."),
     "quota": ("cli.commands.quota:app", "Limit what a namespace may use, without reserving it."),
     "claim": ("cli.commands.claim:app", "Reserve cluster capacity for a namespace (admin only)."),
     "operation": ("cli.commands.operation:app", "Inspect, retry and cancel operations on nodes."),

@@ -11,6 +11,7 @@ if TYPE_CHECKING:
     from typing import Unpack
 
     from fleet.client.events import AuditSearch
+    from fleet.client.grants import Grants, IdentityProviders
     from fleet.client.images import Images
     from fleet.client.instances import Instances, Operations
     from fleet.client.leftovers import Leftovers
@@ -104,6 +105,18 @@ class Client(Session):
         from fleet.client.namespaces import Keys
 
         return Keys(self)
+
+    @property
+    def identity_provider(self) -> "IdentityProviders":
+        from fleet.client.grants import IdentityProviders
+
+        return IdentityProviders(self)
+
+    @property
+    def grants(self) -> "Grants":
+        from fleet.client.grants import Grants
+
+        return Grants(self)
 
     @property
     def quotas(self) -> "Quotas":

@@ -624,6 +624,53 @@ class Quota(Record):
 
 
 @dataclass(frozen=True, kw_only=True)
+class IdentityProvider(Record):
+    issuer: str
+    client_id: str
+    has_client_secret: bool
+    url: str
+    redirect_uri: str
+    scopes: list[str] | None
+    groups_claim: str
+    ca_certificate: str | None
+    updated_at: datetime
+    warnings: list[str]
+
+
+@dataclass(frozen=True, kw_only=True)
+class Grant(Record):
+    """`holder` is an address, a subject or a group, as `kind` says."""
+
+    id: str
+    namespace: str
+    kind: str
+    holder: str
+    subject: str | None
+    role: str
+    tag: str | None
+    state: str
+    issuer: str
+    created_at: datetime
+    created_by: str
+
+
+@dataclass(frozen=True, kw_only=True)
+class NewGrant(Grant):
+    warnings: list[str]
+
+
+@dataclass(frozen=True, kw_only=True)
+class Person(Record):
+    issuer: str
+    subject: str
+    email: str | None
+    groups: list[str]
+    first_seen_at: datetime
+    last_seen_at: datetime
+    grants: list[Grant]
+
+
+@dataclass(frozen=True, kw_only=True)
 class Claim(Record):
     uuid: str
     namespace: str

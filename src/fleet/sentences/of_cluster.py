@@ -139,6 +139,12 @@ SENTENCES: Final[Mapping[str, Sentence]] = {
     ),
     "keys suspended": with_count("A restore suspended {count|the keys} until the admin confirms", "keys", "key"),
     "keys confirmed": with_count("The admin confirmed {count|the keys} that a restore had suspended", "keys", "key"),
+    "grants suspended": with_count(
+        "A restore suspended {count|the grants} until the admin confirms", "grants", "grant"
+    ),
+    "grants confirmed": with_count(
+        "The admin confirmed {count|the grants} that a restore had suspended", "grants", "grant"
+    ),
     "database started without a member": (
         "The database started without one of its members, so changes of the last seconds before may be lost"
     ),

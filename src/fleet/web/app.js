@@ -24,6 +24,7 @@ import { nodeView } from "./views/node.js";
 import { nodesView } from "./views/nodes.js";
 import { operationsView } from "./views/operations.js";
 import { overviewView } from "./views/overview.js";
+import { peopleView } from "./views/people.js";
 import { quotasView } from "./views/quotas.js";
 import { rulesView } from "./views/rules.js";
 import { searchBox } from "./views/search.js";
@@ -68,6 +69,7 @@ const GROUPS = {
       view: namespacesView,
       item: namespaceView,
     },
+    { path: "people", title: "People", needs: "GET /auth/grants", view: peopleView },
     { path: "quotas", title: "Quotas", tenantTitle: "Quota", needs: "GET /quotas", view: quotasView },
     { path: "claims", title: "Claims", needs: "GET /admin/claims", view: claimsView },
     { path: "settings", title: "Settings", needs: "GET /admin/config", view: settingsView },

@@ -132,6 +132,19 @@ def test_command_says_when_to_sign_in_again(site):
     assert "the key" not in refused.err
 
 
+def test_deleted_grant_ends_its_console_and_its_keys_on_the_other_host(site):
+    as_admin = {"FLEET_URL": site.second.url, "FLEET_KEY": site.first.admin_key}
+    with person_at(site, site.first) as person, site.rig.attach(person.token, site.rig.guest(person)) as console:
+        key = person.post(f"/auth/namespaces/{site.name}/keys", {"name": "own"}).json()["key"]
+
+        deleted = fleet(site, "grant", "delete", site.name, "--group", site.name, "--with-descendants", **as_admin)
+
+        assert person.get("/instances").status_code == 401
+        assert close_frame(console).code == 4002
+        assert person.client.post("/auth", json={"namespace": site.name, "key": key}).status_code == 401
+    assert f"the key {site.name}/own, made by {site.name}/person:{site.name}@example.org, ends too" in deleted.err
+
+
 def test_logout_ends_the_token_of_a_key_and_its_console_on_the_other_host(site):
     key = site.rig.admin.post(f"/auth/namespaces/{site.name}/keys", {"name": "ci"}).json()["key"]
     access = {"FLEET_URL": site.second.url, "FLEET_NAMESPACE": site.name, "FLEET_KEY": key}

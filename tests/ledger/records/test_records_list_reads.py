@@ -72,6 +72,8 @@ LISTS: dict[str, dict[str, list[Any]]] = {
     "/auth/namespaces": {"cursor": ["ns-900"]},
     "/auth/namespaces/{namespace}/keys": {"cursor": ["key-900"]},
     "/auth/namespaces/{namespace}/claims": {"cursor": [OLD_POSITION]},
+    "/auth/grants": {"cursor": [f"ns-1/{INSTANCE}", f"ns-0/{INSTANCE}"], "namespace": [TENANT]},
+    "/auth/people": {"cursor": [900]},
     "/quotas": {"cursor": ["ns-900"]},
     "/admin/claims": {"cursor": [OLD_POSITION]},
     "/admin/load": {"cursor": ["node-900"], "seconds": [600], "node": [NODE]},

@@ -32,7 +32,6 @@ from tests.support.api.routes import all_routes, names_of
 from tests.support.guests.cdroms import boot_cdrom, boot_disk
 from tests.support.guests.serial_ports import EchoDriver, serving_consoles
 from tests.support.ledger.fleet_setup import execute
-from tests.support.ledger.grant_setup import grant, set_provider
 from tests.support.rigs import sites
 from tests.support.rigs.disk_snapshots import store_of
 from tests.support.rigs.domains import foreign, put
@@ -307,12 +306,14 @@ def on_access(site: Outage, walk: Walk) -> None:
 
 def on_people(site: Outage, walk: Walk) -> None:
     with MockProvider() as provider:
-        set_provider(site.db, **asdict(provider.settings()))
-        grant(site.db, "system", "viewer", subject="ann")
+        walk("PATCH /auth/identity-provider", asdict(provider.settings()))
+        grant = walk("POST /auth/grants", {"namespace": "system", "subject": "ann", "role": "viewer"})
         provider.accounts["ann"] = {}
         begun = walk.client.post("/auth/sign-in/begin", json={}).json()
         redirect = provider.authorize(begun["authorization_url"], "ann")
         walk("POST /auth/sign-in/finish", {"flow": begun["flow"], **redirect}, by="system/person:ann")
+    walk(f"DELETE /auth/grants/{grant['id']}")
+    walk("DELETE /auth/identity-provider")
 
 
 def on_administration(site: Outage, walk: Walk) -> None:

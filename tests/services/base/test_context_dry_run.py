@@ -36,6 +36,7 @@ from tests.support.rigs.disk_snapshots import store_of
 from tests.support.rigs.domains import foreign, put
 from tests.support.rigs.operation_steps import carry_on
 from tests.support.rigs.sites import Outage
+from tests.support.services.mock_provider import MockProvider
 
 pytestmark = pytest.mark.system
 site = sites.site_on_emptied_ledger
@@ -117,6 +118,7 @@ def test_no_dry_run_of_any_route_changes_the_ledger_the_queues_or_a_file(site: O
     """A new route with a dry run needs an accepted request in one of these walks."""
     for walk in (on_an_instance, on_snapshots, on_disks_and_images, on_administration, on_nodes, on_a_maintenance):
         walk(site, twice)
+    on_people(twice)
     backtest = twice.accepted("POST /admin/backtests", {"history_seconds": 3600})  # last: it writes in the background
     twice.client.post(f"/admin/backtests/{backtest['id']}/cancel")
 
@@ -216,6 +218,20 @@ def on_disks_and_images(site: Outage, twice: Twice) -> None:
     rescue = twice.accepted(f"POST {path}/rescue", {"image": "disk"})["operation_id"]
     twice.accepted(f"POST /operations/{rescue}/cancel")
     site.work()
+
+
+def on_people(twice: Twice) -> None:
+    grant = {"namespace": "system", "group": "web", "role": "viewer"}
+    client = {"client_id": "fleet", "url": "https://fleet.example.org"}
+
+    twice.refused("POST /auth/grants", grant)
+    with MockProvider() as provider:
+        twice.refused("PATCH /auth/identity-provider", {"issuer": f"{provider.issuer}/", **client})
+        twice.accepted("PATCH /auth/identity-provider", {"issuer": provider.issuer, **client})
+    twice.accepted("POST /auth/grants", grant)
+    changed = twice.accepted("POST /auth/grants", {**grant, "role": "operator"})
+    twice.accepted(f"DELETE /auth/grants/{changed['id']}")
+    twice.accepted("DELETE /auth/identity-provider")
 
 
 def on_administration(site: Outage, twice: Twice) -> None:

@@ -26,6 +26,15 @@ TABLES = {
     "scheduler_node_capacity": {"node_id": "seq", "state": "'active'", "scheduling": "'enabled'"},
     "namespaces": {"name": "CONCAT('ns-', seq - 1)"},
     "namespace_keys": {"namespace": f"'{TENANT}'", "name": "CONCAT('key-', seq)"},
+    "grants": {
+        "id": UUID,
+        "namespace": NAMESPACE,
+        "kind": "'subject'",
+        "holder": "seq",
+        "subject": "seq",
+        "role": "'viewer'",
+    },
+    "people": {"subject": "seq", "group_names": "'[\"web\"]'"},
     "namespace_quotas": {"namespace": "CONCAT('ns-', seq - 1)"},
     "namespace_claims": {"uuid": UUID, "namespace": NAMESPACE, "coverage_state": "'expired'", "folded": "1"},
     "instances": {

@@ -18,7 +18,7 @@ from fleet.services.audit.restored_keys import RestoredKeys, revoke_again
 from tests.support.ledger.fleet_setup import execute, rows
 
 SECRET = "s" * 48
-TABLES = ("namespaces", "namespace_keys", "revocations", "config", "nodes")
+TABLES = ("namespaces", "namespace_keys", "revocations", "config", "nodes", "grants", "identity_provider")
 Backup = dict[str, list[dict[str, Any]]]
 
 

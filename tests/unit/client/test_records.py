@@ -11,6 +11,8 @@ from fleet.api import instance_schemas
 from fleet.api.routers import (
     claims,
     disk_snapshots,
+    grants,
+    identity_provider,
     images,
     namespaces,
     networks,
@@ -22,6 +24,7 @@ from fleet.api.routers import (
     tasks,
 )
 from fleet.client import Instance, NewKey, UnexpectedResponse, records
+from fleet.client.grants import ProviderSettings
 from fleet.client.instances import InstanceChanges, InstanceFields
 from fleet.client.namespaces import ClaimChanges, RotateOptions
 from fleet.client.networks import NetworkChanges
@@ -44,6 +47,9 @@ from fleet.services.inventory.nodes import NodeBody
         (records.Task, tasks.TaskAnswer),
         (records.Namespace, namespaces.NamespaceAnswer),
         (records.NewKey, namespaces.NewKeyAnswer),
+        (records.IdentityProvider, identity_provider.ProviderAnswer),
+        (records.NewGrant, grants.NewGrantAnswer),
+        (records.Person, grants.PersonAnswer),
         (records.Quota, quotas.QuotaAnswer),
         (records.Claim, claims.ClaimAnswer),
         (records.Status, status.StatusAnswer),
@@ -65,6 +71,7 @@ def test_record_has_every_field_of_the_answer(record, answer):
         (EvacuateOptions, nodes.EvacuateBody, set()),
         (RebalanceOptions, rebalance.RebalanceBody, set()),
         (RotateOptions, namespaces.RotateBody, set()),
+        (ProviderSettings, identity_provider.ProviderBody, set()),
         (ClaimChanges, claims.ClaimFields, set()),
         (NetworkChanges, networks.NetworkFields, set()),
     ],

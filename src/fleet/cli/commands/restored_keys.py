@@ -42,6 +42,17 @@ def replay_revocations(database: "Database", config: Path | None, other_copies: 
         note(f"these keys were deleted or rotated after the backup, and stay so: {', '.join(restored.revoked_keys)}")
     if restored.revoked_nodes:
         note(f"these nodes need a new token, as theirs was revoked: {', '.join(restored.revoked_nodes)}")
+    if restored.revoked_grants:
+        note(
+            f"these grants were deleted or changed after the backup, and are gone: {', '.join(restored.revoked_grants)}"
+        )
+    for issuer in restored.revoked_issuers:
+        note(f"the identity provider {issuer} was removed or replaced after the backup, so none is set")
+    if restored.suspended_grants:
+        warn(
+            f"grants are suspended, as some may have been deleted after the backup: {restored.suspended_grants}; "
+            "delete those, and run `fleet ctl confirm-keys`"
+        )
     if restored.suspended_keys:
         if restored.missing_hosts:
             note(f"the revocations of these control hosts are missing: {', '.join(restored.missing_hosts)}")
@@ -57,11 +68,14 @@ def confirm_keys(
     exit_code: ExitCode = False,
     config: Config = None,
 ) -> None:
-    """Let all keys work again that a restore has suspended. First delete those that were revoked after the backup."""
+    """Let all keys and grants work again that a restore has suspended. First delete those revoked after the backup."""
     from fleet.ledger.records.access import suspensions
 
     require_dry_run(exit_code=exit_code, dry_run=dry_run)
     with open_database(config) as database:
-        keys = suspensions.listing(database) if dry_run else suspensions.confirm(database, by=operator())
+        if dry_run:
+            keys = suspensions.listing(database) + suspensions.grants_as_keys(database)
+        else:
+            keys = suspensions.confirm(database, by=operator())
     rows = [{**key._asdict(), "state": "suspended" if dry_run else "active"} for key in keys]
     cli.output.listing(rows, ("namespace", "name", "state"), title="suspended keys")

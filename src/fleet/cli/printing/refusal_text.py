@@ -56,6 +56,11 @@ FLAGS: Final = {
     "snapshot_keep": "--snapshot-keep",
     "snapshot_policy": "--snapshot-policy",
     "every_seconds": "--every",
+    "client_id": "--client-id",
+    "client_secret": "--client-secret-file",
+    "scopes": "--scope",
+    "groups_claim": "--groups-claim",
+    "ca_certificate": "--provider-ca-file",
     **{field: f"--{option.replace('_', '-')}" for option, field in API_NAMES.items() if field.endswith("_seconds")},
 }
 _OTHER_FIELD: Final = re.compile(r"(?<= )(?:max_cpus|max_memory_mb|huge_pages_mb)\b")  # in a conflict of two fields
@@ -97,6 +102,8 @@ def describe_refusal(document: Mapping[str, Any], url: str, body: Any) -> CliRef
         message, hints = _not_found(message, document.get("missing", ""), names)
     elif code == "invalid_request":
         flags = FLAGS | {name: f"--{name.replace('_', '-')}" for name in parse_qs(query)}
+        if path == "/auth/identity-provider":
+            flags["url"] = "--public-url"  # `--url` is the address of the API
         for error in document.get("errors") or []:
             field = error["field"].removeprefix("instance.")  # a group has the request of a member there
             original = error["message"].removeprefix(f"{field}: ")  # a placement stage names the field itself
@@ -123,6 +130,8 @@ def _not_found(message: str, kind: str, names: Mapping[str, str]) -> tuple[str, 
         if "claim" in names:
             return f"{message}: {names['claim']} of {names['namespace']}", []
         kind = "namespace"
+    if kind == "identity_provider":
+        return "no identity provider is set", ["To name one: fleet identity-provider set ISSUER"]
     if kind == "quota":
         return f"namespace {names['namespace']} has no quota", []
     if kind == "key":

@@ -52,6 +52,11 @@ class Grant:
     created_at_us: int
     created_by: str
 
+    @property
+    def described_rights(self) -> str:
+        role = self.rights.role
+        return role if self.rights.tag is None else f"{role} for {self.rights.tag}"
+
     def names(self, person: Person) -> bool:
         """Whatever its state. An address stands for the first subject that has signed in with it."""
         if self.issuer != person.issuer:
@@ -59,6 +64,12 @@ class Grant:
         if self.holder.kind is HolderKind.GROUP:
             return self.holder.name in person.groups
         return self.subject == person.subject
+
+    def awaits(self, person: Person) -> bool:
+        """Whether it belongs to nobody yet, and the person has its address."""
+        if self.subject is not None or self.issuer != person.issuer or person.email is None:
+            return False
+        return self.holder == Holder(HolderKind.EMAIL, folded_email(person.email))
 
     def applies_to(self, person: Person) -> bool:
         return self.state is GrantState.ACTIVE and self.names(person)

@@ -86,7 +86,7 @@ class RevocationKeeper:
         forgotten = _current(earlier, now_us) - known
         if forgotten:
             replayed = db.unit(partial(replay, revoked=forgotten))
-            _log.warning("revocations.replayed", keys=replayed.keys, nodes=replayed.nodes)
+            _log.warning("revocations.replayed", **replayed._asdict())
             known |= forgotten
         # Whole weeks, so that a host adds only one row a week.
         own_entry = Revocation(Kind.API_HOST, self._host, (now_us // WEEK_US + 1 + WEEKS_LISTED) * WEEK_US)

@@ -32,7 +32,10 @@ LAG_US_MAX: Final = int(3 * REFRESH_SECONDS * 1_000_000)
 class RestoredKeys:
     revoked_keys: Collection[str] = ()  # as NAMESPACE/NAME
     revoked_nodes: Collection[str] = ()
+    revoked_grants: Collection[str] = ()
+    revoked_issuers: Collection[str] = ()
     suspended_keys: int = 0
+    suspended_grants: int = 0
     missing_hosts: Collection[str] = ()  # whose files the restore has lacked
 
 
@@ -60,7 +63,10 @@ def revoke_again(db: Database, admin_key_file: Path, by: Actor, other_copies: Se
         return RestoredKeys(
             revoked_keys=replayed.keys,
             revoked_nodes=replayed.nodes,
+            revoked_grants=replayed.grants,
+            revoked_issuers=replayed.issuers,
             suspended_keys=len(suspended),
+            suspended_grants=suspensions.count_grants(conn),
             missing_hosts=missing_hosts,
         )
 

@@ -1,4 +1,4 @@
-"""Keys that a restore has suspended."""
+"""Keys and grants that a restore has suspended."""
 
 from collections.abc import Iterator
 from functools import partial
@@ -6,6 +6,7 @@ from functools import partial
 from fleet.ledger.db.database import Database
 from fleet.ledger.records.access import suspensions
 from fleet.model.conditions.condition import Condition, ConditionKind, Severity
+from fleet.sentences.values import counted
 from fleet.services.conditions.probes import Probe
 
 
@@ -14,13 +15,14 @@ def probe(db: Database) -> Probe:
 
 
 def _find(db: Database) -> Iterator[Condition]:
-    count = len(suspensions.listing(db))
-    if count:
-        keys = "1 key is" if count == 1 else f"{count} keys are"
+    counts = {"key": len(suspensions.listing(db)), "grant": suspensions.count_grants(db)}
+    if total := sum(counts.values()):
+        named = " and ".join(counted(count, noun) for noun, count in counts.items() if count)
+        subject = f"{named} is" if total == 1 else f"{named} are"
         yield Condition(
             kind=ConditionKind.KEYS_SUSPENDED,
             severity=Severity.WARNING,
-            sentence=f"{keys} suspended, because a restore of the database could not tell which keys were revoked.",
+            sentence=f"{subject} suspended, because a restore of the database could not tell what was revoked.",
             next_step=(
                 "On a control host, list them with `fleet ctl confirm-keys --dry-run`, delete those that were "
                 "revoked, and run `fleet ctl confirm-keys`."

@@ -276,6 +276,7 @@ _PAYLOAD: Final = fields(
     *("namespace", "claim", *_LIMITS, "used_cpus", "used_memory_mb", "used_disk_gb", "coverage_state"),
     *("expires_at", "expires_in_seconds", "key", "lifetime_seconds", "read_only", "grace_seconds"),
     *("role", "tag", "ancestor"),
+    *("grant", "person", "group", "subject", "former_role", "former_tag"),
     *("budget", "failures", "window_seconds"),
     limit_resources=whole,
     custom_resources=whole,

@@ -9,7 +9,7 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import FreshSelect, Source, Sql, from_row
 from fleet.ledger.records import events
-from fleet.ledger.records.access import namespaces, providers, revocations
+from fleet.ledger.records.access import lineages, providers, revocations
 from fleet.ledger.records.access.revocations import Kind, Revocation
 from fleet.model.access.actor import Actor
 from fleet.model.access.grant import Grant, GrantState, Holder, HolderKind, folded_email
@@ -34,6 +34,7 @@ PAGE: Final = Sql(f"""
         [AND g.namespace = :namespace]
     ORDER BY g.namespace, g.id LIMIT :limit
 """)
+COUNTS: Final = Sql("SELECT issuer, COUNT(*) AS grants FROM grants GROUP BY issuer ORDER BY issuer")
 INSERT: Final = Sql("""
     INSERT INTO grants (id, issuer, kind, holder, namespace, role, tag, subject, created_at, created_by)
     VALUES (:id, :issuer, :kind, :name, :namespace, :role, :tag, :subject, {now}, :by)
@@ -47,6 +48,10 @@ def listing(db: Database, namespace: str | None, limit: int, after: tuple[str, s
     after_namespace, after_id = after
     rows = PAGE.all(db, namespace=namespace, limit=limit, after_namespace=after_namespace, after_id=after_id)
     return [_grant_of(row) for row in rows]
+
+
+def count_by_issuer(db: Database) -> dict[str, int]:
+    return {row["issuer"]: row["grants"] for row in COUNTS.all(db)}
 
 
 def naming(source: Source, person: Person) -> list[Grant]:
@@ -72,12 +77,12 @@ def create(db: Database, namespace: str, holder: Holder, rights: Rights, *, by: 
     """Return the holder's grant in the namespace, and the one before. They are equal if nothing has changed."""
 
     def work(conn: Connection) -> tuple[Grant, Grant | None]:
+        if not lineages.lock(conn, namespace):
+            raise NoSuch("namespace")
         provider = providers.lock(conn)
         if provider is None:
             advice = "name one with `fleet identity-provider set`"
             raise Conflict(f"a grant needs an identity provider; {advice}", state="no_provider")
-        if not namespaces.TOUCH.run(conn, name=namespace).rowcount:
-            raise NoSuch("namespace")
         where = {"namespace": namespace, "kind": str(holder.kind), "name": holder.name}
         where["issuer"] = provider.settings.issuer
         row = OF_HOLDER.first(conn, **where)
@@ -115,9 +120,8 @@ def awaiting(source: Source, person: Person) -> list[Grant]:
     """Return the grants to the person's address that belong to nobody yet."""
     if person.email is None:
         return []
-    holder = Holder(HolderKind.EMAIL, folded_email(person.email))
-    unbound = map(_grant_of, UNBOUND.all(source, email=holder.name))
-    return [grant for grant in unbound if (grant.issuer, grant.holder) == (person.issuer, holder)]
+    unbound = map(_grant_of, UNBOUND.all(source, email=folded_email(person.email)))
+    return [grant for grant in unbound if grant.awaits(person)]
 
 
 def bind_address(conn: Connection, person: Person) -> None:

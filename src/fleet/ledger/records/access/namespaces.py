@@ -13,6 +13,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.records import events
 from fleet.ledger.records.access import revocations
+from fleet.ledger.records.access.revocations import Kind, Revocation
 from fleet.ledger.records.requests import idempotency
 from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.model.access.actor import Actor
@@ -32,6 +33,8 @@ DELETE = Sql("""
 """)
 LOCK_KEYS = Sql("SELECT * FROM namespace_keys WHERE namespace = :name {for_update}")
 DELETE_KEYS = Sql("DELETE FROM namespace_keys WHERE namespace = :name")
+LOCK_GRANTS = Sql("SELECT id FROM grants WHERE namespace = :name {for_update}")
+DELETE_GRANTS = Sql("DELETE FROM grants WHERE namespace = :name")
 DELETE_QUOTA = Sql("DELETE FROM namespace_quotas WHERE namespace = :name")
 DELETE_SNAPSHOT_POLICY = Sql("DELETE FROM snapshot_policies WHERE scope = :name")
 LIVE_INSTANCES = Sql("SELECT COUNT(*) FROM instances WHERE namespace = :name AND state <> 'deleted'")
@@ -99,7 +102,7 @@ def ensure(db: Database, name: str) -> None:
 
 
 def delete(db: Database, name: str, *, by: Actor) -> bool:
-    """Delete a namespace and its keys. Return False if it does not exist; raise Conflict if it is not empty."""
+    """Delete a namespace with its keys and grants. Return False if it is missing; raise Conflict if it is in use."""
     attempted = False
 
     def work(conn: Connection) -> bool:
@@ -108,6 +111,8 @@ def delete(db: Database, name: str, *, by: Actor) -> bool:
             for key in LOCK_KEYS.run(conn, name=name).all():
                 revocations.add_key(conn, key)
             DELETE_KEYS.run(conn, name=name)
+            revocations.add(conn, [Revocation(Kind.GRANT, grant) for grant in LOCK_GRANTS.scalars(conn, name=name)])
+            DELETE_GRANTS.run(conn, name=name)
             DELETE_QUOTA.run(conn, name=name)
             DELETE_SNAPSHOT_POLICY.run(conn, name=name)
             events.record(conn, "namespace", name, "namespace deleted", {}, by=by)

@@ -58,13 +58,13 @@ def listing(db: Database, limit: int, after: int = 0) -> list[KnownPerson]:
     return [from_row(KnownPerson, row, person=_person_of(row)) for row in PAGE.all(db, limit=limit, after=after)]
 
 
-def holders_of(conn: Connection, grant: Grant) -> list[Person]:
-    """Return the people whom the grant names. Of a group, these are the members that have signed in."""
+def meant_by(conn: Connection, grant: Grant) -> list[Person]:
+    """Return the known people whom the grant names, or who have the address for which it still waits."""
     if grant.subject is not None:
         rows = GET.all(conn, subject=grant.subject, issuer=grant.issuer)
     else:
         rows = ADMITTED.all(conn, issuer=grant.issuer)
-    return [person for person in map(_person_of, rows) if grant.names(person)]
+    return [person for person in map(_person_of, rows) if grant.names(person) or grant.awaits(person)]
 
 
 def _person_of(row: Mapping[str, Any]) -> Person:

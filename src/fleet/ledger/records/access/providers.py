@@ -11,13 +11,12 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import FreshSelect, Source, Sql, from_row, to_json
 from fleet.ledger.records import events
-from fleet.ledger.records.access import namespaces, revocations
+from fleet.ledger.records.access import lineages, revocations
 from fleet.ledger.records.access.revocations import Kind, Revocation
 from fleet.model.access.actor import Actor
 from fleet.model.access.provider import Provider
 from fleet.model.errors import ChangedMeanwhile
 from fleet.model.expected_values import Values, require_as_expected
-from fleet.names import SYSTEM
 
 GET: Final = FreshSelect("SELECT * FROM identity_provider")
 LOCK: Final = Sql("SELECT * FROM identity_provider {for_update}")
@@ -43,8 +42,8 @@ def get(source: Source) -> StoredProvider | None:
 
 
 def lock(conn: Connection) -> StoredProvider | None:
-    """Serialize the changes of the provider and of the grants. Its row may be missing, so `system` is the lock."""
-    namespaces.TOUCH.run(conn, name=SYSTEM)
+    """Its row may be missing, so the lock is the one that all changes of access take."""
+    lineages.lock(conn)
     return _provider_of(LOCK.first(conn))
 
 

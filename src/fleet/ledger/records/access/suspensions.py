@@ -1,4 +1,4 @@
-"""The keys of a restored backup that may have been revoked since. They work again once the admin confirms them."""
+"""The keys and grants of a restored backup that may have been revoked since, until the admin confirms them."""
 
 from typing import NamedTuple
 
@@ -20,6 +20,10 @@ SUSPENDED = Sql("""
     WHERE suspended = 1 AND (expires_at IS NULL OR expires_at > {now}) ORDER BY namespace, name
 """)
 CONFIRM = Sql("UPDATE namespace_keys SET suspended = 0 WHERE suspended = 1")
+SUSPEND_GRANTS = Sql("UPDATE grants SET suspended = 1")
+COUNT_GRANTS = Sql("SELECT COUNT(suspended) FROM grants WHERE suspended = 1")  # the reconciler reads no holder
+SUSPENDED_GRANTS = Sql("SELECT namespace, holder FROM grants WHERE suspended = 1 ORDER BY namespace, holder")
+CONFIRM_GRANTS = Sql("UPDATE grants SET suspended = 0 WHERE suspended = 1")
 
 
 class SuspendedKey(NamedTuple):
@@ -31,20 +35,36 @@ def suspend(conn: Connection, spared_namespace: str, spared_prefix: str, *, by: 
     SUSPEND.run(conn, spared_namespace=spared_namespace, spared_pattern=f"{spared_prefix}%")
     if keys := listing(conn):
         events.record(conn, "cluster", "cluster", "keys suspended", {"keys": len(keys)}, "warning", by=by)
+    SUSPEND_GRANTS.run(conn)
+    if count := count_grants(conn):
+        events.record(conn, "cluster", "cluster", "grants suspended", {"grants": count}, "warning", by=by)
 
 
 def listing(source: Source) -> list[SuspendedKey]:
     return [SuspendedKey(**row) for row in SUSPENDED.all(source)]
 
 
+def count_grants(source: Source) -> int:
+    return int(COUNT_GRANTS.scalar(source))
+
+
+def grants_as_keys(source: Source) -> list[SuspendedKey]:
+    """No key's name has a space, so one list can have both."""
+    return [SuspendedKey(row["namespace"], f"grant to {row['holder']}") for row in SUSPENDED_GRANTS.all(source)]
+
+
 def confirm(db: Database, *, by: Actor) -> list[SuspendedKey]:
-    """Return the keys that work again."""
+    """Return the keys and the grants that work again."""
 
     def work(conn: Connection) -> list[SuspendedKey]:
         keys = listing(conn)
         if keys:
             CONFIRM.run(conn)
             events.record(conn, "cluster", "cluster", "keys confirmed", {"keys": len(keys)}, by=by)
-        return keys
+        grants = grants_as_keys(conn)
+        if grants:
+            CONFIRM_GRANTS.run(conn)
+            events.record(conn, "cluster", "cluster", "grants confirmed", {"grants": len(grants)}, by=by)
+        return keys + grants
 
     return db.unit(work)

@@ -4,6 +4,8 @@ requires_ansible: ">=2.19.0"
 action_groups:
   all:
     - claim
+    - grant
+    - identity_provider
     - image
     - instance
     - instance_info
