@@ -49,7 +49,7 @@ def test_admin_creates_a_namespace_and_a_key_and_deletes_both(
     page.fill("Name", "wall")
     page.fill("Expires in", "90d")
     page.fill("Tag", "role=web")
-    page.sees("An owner cannot be limited to a tag")
+    page.sees("an owner cannot be limited to a tag")
     page.choose("Role", "viewer")
     page.sees("has the tag 'role=web'")
     page.activate("Create")
