@@ -45,6 +45,8 @@ QUERIES = {
     "newest_first": [False],
     "since_seconds": [],
     "until_seconds": [],
+    "since": [],
+    "until": [],
     "offset": [],
     "head": [],
 }

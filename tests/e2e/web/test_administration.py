@@ -101,3 +101,6 @@ def test_audit_log_shows_and_finds_deleted_instances_by_name(served, admin, page
     assert found(f"object={name}") == [name, f"shop/{name}", f"shop/{name}"]
     assert found(f"object=system/{name}&type=instance") == [name]
     assert found(f"object={name}&type=node") == []
+    today = page.run("new Date().toLocaleDateString('sv')")
+    assert len(found(f"object={name}&since=2020-01-03&until={today}")) == 3
+    assert found(f"object={name}&until=2020-01-03+12:00") == []

@@ -43,6 +43,8 @@ EVENTS: dict[str, list[Any]] = {
     "message": ["rare", "comm*"],
     "since_seconds": [60],
     "until_seconds": [60],
+    "since": ["2100-01-01"],
+    "until": ["2020-01-01"],
 }
 # Values for each query parameter. A new list or a new filter fails the test until it has some.
 LISTS: dict[str, dict[str, list[Any]]] = {

@@ -13,7 +13,7 @@ from fleet.ledger.db.statements import Batch, Insert, Source, Sql, to_json
 from fleet.ledger.nodes import drains, node_rows, returns, samples
 from fleet.ledger.records import events
 from fleet.ledger.records.task_state import displaced_guests, maintenance_guests, tasks
-from fleet.model.access.actor import FLEET, Actor
+from fleet.model.access.actor import UNKNOWN, Actor
 from fleet.model.errors import Conflict
 from fleet.model.expected_values import Values
 from fleet.model.nodes.node import Scheduling
@@ -30,6 +30,7 @@ ABANDONED = Sql("""
     WHERE m.state IN ('waiting', 'draining') AND t.state <> 'running'
 """)
 LOCK = Sql(f"SELECT reopens FROM maintenance_nodes WHERE {_AS_READ} {{for_update}}")
+AUTHOR = Sql("SELECT started_by FROM tasks WHERE id = :id")
 DELETE_ALL = Sql("DELETE FROM maintenance_nodes")
 INSERT = Insert("""
     INSERT INTO maintenance_nodes (node, task_id, state, why, unmovable, state_at)
@@ -143,6 +144,11 @@ def drain_again(conn: Connection, member: Member, ended: Task, new_id: str) -> N
         drains.begin(conn, replace(ended, id=new_id, moves=()), DEADLINE_SECONDS)
 
 
+def author(source: Source, member: Member) -> Actor:
+    """Return who has started the maintenance."""
+    return Actor(AUTHOR.scalar(source, id=member.task_id) or UNKNOWN)
+
+
 def change_state(conn: Connection, member: Member, to: MaintenanceState, why: str = "", *, by: Actor) -> bool:
     """False: the node is no longer in the state of `member`."""
     why = why[: tasks.TEXT_MAX]
@@ -170,7 +176,7 @@ def make_ready(conn: Connection, member: Member) -> list[str]:
     node_id, scheduling = drains.lock_node(conn, member.node)
     active = ACTIVE_GUESTS.scalars(conn, node_id=node_id)
     if not active and scheduling == Scheduling.CORDONED:
-        change_state(conn, member, MaintenanceState.READY, by=FLEET)
+        change_state(conn, member, MaintenanceState.READY, by=author(conn, member))
     return active
 
 

@@ -261,5 +261,6 @@ def _reopen(ctx: Context, member: Member, node: NodeView, siblings: Siblings) ->
         awaited.difference_update(params.waived_on(member.node))
     if awaited:  # it stays closed, because the work on it may be the reason
         return maintenance_restart.why_waiting(ctx, member.node, awaited)
-    ctx.database.unit(lambda conn: maintenance_nodes.release(conn, member, MaintenanceState.FINISHED, by=FLEET))
+    by = maintenance_nodes.author(ctx.database, member)
+    ctx.database.unit(lambda conn: maintenance_nodes.release(conn, member, MaintenanceState.FINISHED, by=by))
     return None
