@@ -22,7 +22,8 @@ class EventSearch(TypedDict, total=False):
 class AuditSearch(EventSearch, total=False):
     object_type: str
     by: str
-    acts: bool  # False adds the sign-ins, and the events without an author
+    acts: bool  # False adds the events without an author
+    sign_ins: bool  # True adds them
 
 
 def events_of(session: Session, path: str, search: EventSearch) -> Iterator[Event]:

@@ -8,7 +8,7 @@ pytestmark = pytest.mark.parametrize("served", ["mariadb", "sqlite"], indirect=T
 
 
 def found(admin, query):
-    items = admin.get(f"/admin/events?newest_first=false&acts=true&{query}").raise_for_status().json()["items"]
+    items = admin.get(f"/admin/events?newest_first=false&{query}").raise_for_status().json()["items"]
     return [event["message"] for event in items]
 
 
@@ -41,6 +41,6 @@ def test_deleted_key_is_an_object_and_an_author(served, admin):
     assert found(admin, "by=an") == []
     assert found(admin, "by=ann&message=signed in") == 2 * ["signed in"]
     assert found(admin, "object_id=shop/ann&message=signed in") == ["signed in"]
-    assert found(admin, "by=shop/&acts=false") == ["signed in", "snapshot policy set"]
-    assert "signed in" not in found(admin, "")
+    assert found(admin, "by=shop/&sign_ins=true") == ["signed in", "snapshot policy set"]
+    assert "signed in" not in found(admin, "") + found(admin, "acts=true")
     assert found(admin, "object_type=key&by=system/") == ["key created", "key created", "key deleted"]

@@ -49,7 +49,7 @@ def test_every_action_is_found_by_actor(served: Served, admin: As, operator: tup
     caller.delete("/admin/config/SCHEDULER_DEMAND_DECAY_SECONDS")
     caller.delete(f"/nodes/{node}")
 
-    found = trail(admin, f"by={actor}&acts=true&newest_first=false&limit=2")
+    found = trail(admin, f"by={actor}&newest_first=false&limit=2")
 
     assert [(one["object_type"], one["message"]) for one in found] == [
         ("node", "node registered"),

@@ -89,6 +89,7 @@ LISTS: dict[str, dict[str, list[Any]]] = {
         "object_id": [NODE],
         "by": ["rare/key", "common/"],
         "acts": [True],
+        "sign_ins": [True],
     },
 }
 READS = """

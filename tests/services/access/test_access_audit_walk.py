@@ -88,7 +88,7 @@ class Walk:
         self.client = usual
 
     def entries_of(self, author: str) -> list[dict[str, Any]]:
-        return list(self.client.get("/admin/events", params={"by": author}).json()["items"])
+        return list(self.client.get("/admin/events", params={"by": author, "sign_ins": True}).json()["items"])
 
     def finished(self, request: str, body: Any = None) -> Any:
         """The report of the worker names the author too."""

@@ -148,6 +148,5 @@ def test_instance_operations_record_their_caller(admin: As) -> None:
     admin.delete("/instances/outside")
 
     events = admin.get("/admin/events?object_type=instance&by=system/test&newest_first=false").json()["items"]
-    requested = [f"instance {verb} requested" for verb in ("migrate", "stop", "start", "reboot", "delete")]
-    deleted_at_once = ["instance placement released", "instance delete requested"]
-    assert [event["message"] for event in events] == [*3 * ["instance placed"], *requested, *deleted_at_once]
+    requested = [f"instance {verb} requested" for verb in ("migrate", "stop", "start", "reboot", "delete", "delete")]
+    assert [event["message"] for event in events] == [*3 * ["instance placed"], *requested]

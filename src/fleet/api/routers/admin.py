@@ -256,11 +256,8 @@ class AuditSearch(EventSearch):
     by: str | None = Field(
         None, min_length=1, max_length=255, description="only this author, key name, person, `namespace/` or `prefix*`"
     )
-    acts: bool = Field(
-        False,
-        serialization_alias="has_by",
-        description="only events with an author; sign-ins only if `message` names them",
-    )
+    acts: bool = Field(False, serialization_alias="has_by", description="only events with an author")
+    sign_ins: bool = Field(False, description="include the sign-ins; `message=signed in` lists only them")
 
 
 class ConfigAnswer(ResponseModel):

@@ -14,6 +14,7 @@ def audit(cli: CliContext, options: AuditOptions) -> None:
         object_id=key or None,
         by=options.by or None,
         acts=not options.everything,
+        sign_ins=options.everything,
         **options.query(),
     )
     print_audit(cli.output, events, options.rows_max)

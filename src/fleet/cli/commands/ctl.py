@@ -284,7 +284,12 @@ def audit(cli: CliContext, options: AuditOptions, config: Config = None) -> None
     found: list[events.EventView] = []
     with open_database(config) as database:
         searched = events.EventFilter(
-            object_type=kind, object_id=key, by=options.by, has_by=not options.everything, **conditions
+            object_type=kind,
+            object_id=key,
+            by=options.by,
+            has_by=not options.everything,
+            sign_ins=options.everything,
+            **conditions,
         )
         wanted = audit_names.resolved(database, searched)
         while len(found) <= limit:  # Each search scans a bounded range, so a page can be short.

@@ -135,7 +135,8 @@ class EventFilter:
     level: str = ""
     by: str = ""  # a prefix if it ends in `*`; `ci/` means every key of the namespace `ci`
     named_actors: Sequence[str] = ()  # the keys and people whose name is `by`; they match too
-    has_by: bool = False  # it leaves sign-ins out, unless `message` asks for them
+    has_by: bool = False
+    sign_ins: bool = True  # False leaves them out, unless `message` asks for them
     since_seconds: int | None = None  # the greatest age, by the database's clock
     until_seconds: int | None = None  # the smallest age
     since_us: int | None = None
@@ -143,7 +144,7 @@ class EventFilter:
 
     @property
     def includes_sign_ins(self) -> bool:
-        return self.admits("info", SIGNED_IN) and bool(self.message or not self.has_by)
+        return self.admits("info", SIGNED_IN) and bool(self.message or self.sign_ins)
 
     @property
     def has_window(self) -> bool:
@@ -259,7 +260,7 @@ def _plan_search(conn: Connection, wanted: EventFilter, window: Window) -> tuple
     any_author = dict.fromkeys(("by", "by_prefix", "marked_prefix", "hidden_message"))
     author: dict[str, Any] = {
         **any_author,
-        "hidden_message": SIGNED_IN if wanted.has_by and not wanted.message else None,
+        "hidden_message": None if wanted.sign_ins or wanted.message else SIGNED_IN,
     }
     if wanted.by.endswith(("*", "/")) or (wanted.has_by and not wanted.by):
         prefix = wanted.by.removesuffix("*")

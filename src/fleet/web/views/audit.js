@@ -45,6 +45,7 @@ async function load(cursor, query) {
     ...bound("since", "Newer than", query.since),
     ...bound("until", "Older than", query.until),
     acts: String(!query.events),
+    sign_ins: String(Boolean(query.events)),
     newest_first: String(!query.order),
   };
   // The API examines a limited number of events for each page, so a rare one takes several.

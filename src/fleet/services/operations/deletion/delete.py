@@ -16,7 +16,7 @@ from fleet.ledger.records.instances import InstanceChange, InstanceView
 from fleet.ledger.records.operations import CancelRequest, Ending, NewOperation
 from fleet.ledger.records.queue import copies, migration, queue_order
 from fleet.ledger.records.snapshots import required_snapshots
-from fleet.model.access.actor import Actor
+from fleet.model.access.actor import FLEET, Actor
 from fleet.model.disks import DEFAULT_POOL, pools_with_files
 from fleet.model.errors import Conflict, OperationLeaseLost
 from fleet.model.lifecycle import HAS_GUEST, POWERED, InstanceState, OperationKind, OperationState, Origin
@@ -173,7 +173,7 @@ def _delete_at_once(ctx: Context, instance: InstanceView, step: str, by: Actor) 
         on_return = _new_delete(ctx, instance, charged_node, step, by)
     elif instance.state is InstanceState.LOST or (instance.node_id is not None and not instance.external):
         deleted = replace(deleted, lost_from=DELETED_WITHOUT_NODE)
-    release = None if instance.node_id is None else ReleaseCharges(uuid, why, by=by)
+    release = None if instance.node_id is None else ReleaseCharges(uuid, why, by=FLEET)
     return Plan(charge=release, changes=(deleting, deleted), operation=on_return, events=(event,))
 
 
