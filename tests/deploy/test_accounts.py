@@ -244,6 +244,8 @@ def test_both_passwords_work_during_a_rotation_and_only_with_verified_tls(server
         ("reconciler", "SELECT key_hash FROM fleet.namespace_keys"),
         ("reconciler", "UPDATE fleet.namespace_keys SET expires_at = NULL"),
         ("reconciler", "INSERT INTO fleet.namespace_keys (name) VALUES ('mine')"),
+        ("reconciler", "SELECT client_secret FROM fleet.identity_provider"),
+        ("reconciler", "UPDATE fleet.grants SET role = 'owner'"),
         ("reconciler", "SELECT answer FROM fleet.idempotency_keys"),
         ("reconciler", "UPDATE fleet.config SET value = ''"),
         ("reconciler", "UPDATE fleet.images SET url = ''"),

@@ -118,6 +118,18 @@ def test_settings_that_were_derived_from_a_removed_provider_are_refused(db):
     assert providers.get(db) is None
 
 
+@pytest.mark.parametrize("namespace", [None, "shop"])
+def test_pages_have_each_grant_once(db, namespace):
+    set_provider(db)
+    made = [grant(db, name, "viewer", group=group) for name in ("shop", "lab") for group in "abc"]
+
+    first = grants.listing(db, namespace, 2)
+    rest = grants.listing(db, namespace, 9, (first[-1].namespace, first[-1].id))
+
+    wanted = [one for one in made if namespace in {None, one.namespace}]
+    assert first + rest == sorted(wanted, key=lambda one: (one.namespace, one.id))
+
+
 def test_only_the_latest_strangers_are_kept(db, monkeypatch):
     monkeypatch.setattr(people, "STRANGERS_MAX", 2)
     set_provider(db)

@@ -17,9 +17,11 @@ from fleet.model.access.person import Person
 from fleet.model.access.rights import Rights
 from fleet.model.errors import Conflict, NoSuch
 
-_SELECT: Final = "SELECT g.*, p.id AS provider_id FROM grants g LEFT JOIN identity_provider p ON p.issuer = g.issuer"
+# With a join, MariaDB would sort all grants for one page.
+_PROVIDER_ID: Final = "(SELECT p.id FROM identity_provider p WHERE p.issuer = g.issuer)"
+_SELECT: Final = f"SELECT g.*, {_PROVIDER_ID} AS provider_id FROM grants g"
 GET: Final = Sql(f"{_SELECT} WHERE g.id = :id {{for_update}}")
-OF_SESSION: Final = FreshSelect(f"{_SELECT} WHERE g.id = :id AND p.id = :provider_id")
+OF_SESSION: Final = FreshSelect(f"{_SELECT} WHERE g.id = :id AND {_PROVIDER_ID} = :provider_id")
 OF_HOLDER: Final = Sql(f"""
     {_SELECT} WHERE g.namespace = :namespace AND g.kind = :kind AND g.holder = :name AND g.issuer = :issuer
     {{for_update}}
@@ -30,9 +32,13 @@ OF_PERSON: Final = FreshSelect(f"""
 """)
 UNBOUND: Final = Sql(f"{_SELECT} WHERE g.holder = :email AND g.kind = '{HolderKind.EMAIL}' AND g.subject IS NULL")
 PAGE: Final = Sql(f"""
-    {_SELECT} WHERE (g.namespace > :after_namespace OR g.namespace = :after_namespace AND g.id > :after_id)
-        [AND g.namespace = :namespace]
+    {_SELECT} FORCE INDEX (ix_grants_namespace_id)
+    WHERE g.namespace > :after_namespace OR (g.namespace = :after_namespace AND g.id > :after_id)
     ORDER BY g.namespace, g.id LIMIT :limit
+""")
+PAGE_OF_NAMESPACE: Final = Sql(f"""
+    {_SELECT} FORCE INDEX (ix_grants_namespace_id)
+    WHERE g.namespace = :namespace AND g.id > :after_id ORDER BY g.id LIMIT :limit
 """)
 COUNTS: Final = Sql("SELECT issuer, COUNT(*) AS grants FROM grants GROUP BY issuer ORDER BY issuer")
 INSERT: Final = Sql("""
@@ -46,7 +52,8 @@ DELETE: Final = Sql("DELETE FROM grants WHERE id = :id")
 def listing(db: Database, namespace: str | None, limit: int, after: tuple[str, str] = ("", "")) -> list[Grant]:
     """`after` is the namespace and the id of the previous page's last grant."""
     after_namespace, after_id = after
-    rows = PAGE.all(db, namespace=namespace, limit=limit, after_namespace=after_namespace, after_id=after_id)
+    page = PAGE if namespace is None else PAGE_OF_NAMESPACE
+    rows = page.all(db, namespace=namespace, limit=limit, after_namespace=after_namespace, after_id=after_id)
     return [_grant_of(row) for row in rows]
 
 
