@@ -297,7 +297,7 @@ def test_cli_creates_rotates_lists_and_deletes_keys(
     assert (rotated["state"], bool(rotated["former_ends_at"])) == ("active", True)
     assert again.code != 0
     assert "without a grace" in again.err
-    assert listed[0] == "name,state,created_at,expires_at,former_ends_at,read_only"
+    assert listed[0] == "name,state,created_at,expires_at,former_ends_at,read_only,role,tag,made_by"
     assert listed[1].startswith("ci,active,")
     for key in (made["key"], rotated["key"]):
         As.login(served.url, name, key).client.close()

@@ -73,10 +73,10 @@ def rotate(
 
 
 def _print_new_key(cli: CliContext, key: dict[str, Any], *, bare: bool) -> None:
-    for warning in key["warnings"]:
+    for warning in key.get("warnings", ()):
         warn(warning)
     if cli.output.is_human:
-        key = {field: key[field] for field in ("namespace", *HUMAN_COLUMNS, "key")}
+        key = {field: value for field, value in key.items() if field not in {"warnings", "maker_deleted"}}
     print_secret(cli.output, key, "key", bare=bare)
 
 
