@@ -20,5 +20,5 @@ def _find(db: Database) -> Iterator[Condition]:
             kind=ConditionKind.IDENTITY_PROVIDER_FAILING,
             severity=Severity.WARNING,
             sentence=f"People cannot sign in, and lose their access within an hour: {problem}.",
-            next_step="Check the provider, and fleet's settings for it. Keys still work.",
+            next_step="Check the provider, and its settings in `fleet identity-provider show`. Keys still work.",
         )
