@@ -194,7 +194,8 @@ def test_person_is_the_issuer_and_the_subject(site: KeySite, root: Holder) -> No
     root.makes("other", "shop")
 
     def made_by(person: Person, scope: str | None = None) -> list[str]:
-        return names(site.db.unit(lambda conn: descendants.find(conn, lineages.person_id(person), scope)))
+        person_id = lineages.person_id(person)
+        return names(site.db.unit(lambda conn: descendants.find(conn, person_id, scope, actor="")))
 
     assert made_by(replace(ann, email="new@example.org")) == ["shop/deploy", "shop/nightly"]
     assert made_by(replace(ann, subject="2")) == made_by(replace(ann, issuer="https://other.example")) == []

@@ -2,9 +2,10 @@
 
 from dataclasses import dataclass
 
+from fleet.model.access.grant import Grant
 from fleet.model.input_errors import first_few
 
-NODES_SHOWN_MAX = 20
+SHOWN_MAX = 20
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -23,6 +24,7 @@ class MadeKey:
 class Descendants:
     keys: tuple[MadeKey, ...] = ()
     nodes: tuple[str, ...] = ()  # whose token it has made
+    grants: tuple[Grant, ...] = ()  # never deleted with it: most are other people's
 
     def warnings(self, *, with_descendants: bool) -> list[str]:
         """Each sentence fits a dry run as well."""
@@ -35,8 +37,14 @@ class Descendants:
             else:
                 fate = f"keeps working; to end it: fleet key delete {key.namespace} {key.name}"
             warnings.append(f"{key}, made by {key.made_by}, {fate}")
+        if self.grants:
+            described = [f"{grant.holder} in {grant.namespace}" for grant in self.grants]
+            warnings.append(
+                f"the grants that it has created stay: {', '.join(first_few(described, SHOWN_MAX))}; "
+                "check them with `fleet grant list`"
+            )
         if self.nodes:
-            nodes = ", ".join(first_few(self.nodes, NODES_SHOWN_MAX))
+            nodes = ", ".join(first_few(self.nodes, SHOWN_MAX))
             warnings.append(
                 f"the node tokens that it has made keep working: {nodes}; "
                 "to renew them, run the playbook rotate-secrets.yml, or `fleet node token NODE` for each"

@@ -15,6 +15,7 @@ def made_by_holders(losses: Sequence[Loss]) -> Descendants:
     return Descendants(
         keys=tuple(key for loss in losses for key in loss.made.keys),
         nodes=tuple(node for loss in losses for node in loss.made.nodes),
+        grants=tuple(grant for loss in losses for grant in loss.made.grants),
     )
 
 

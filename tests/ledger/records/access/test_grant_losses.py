@@ -6,7 +6,10 @@ import pytest
 
 from fleet.ledger.records.access import grant_losses, grants, namespace_keys, people
 from fleet.ledger.records.access.namespace_keys import KeySecret
+from fleet.model.access.actor import Actor
+from fleet.model.access.grant import Holder, HolderKind
 from fleet.model.access.maker import UsedGrant
+from fleet.model.access.rights import OWNER
 from fleet.model.errors import Conflict
 from fleet.services.access import grant_warnings
 from tests.support.ledger.fleet_setup import rows
@@ -34,6 +37,22 @@ def named(losses):
 
 def stored(db):
     return sorted(f"{key['namespace']}/{key['name']}" for key in rows(db, "SELECT * FROM namespace_keys"))
+
+
+def test_grants_are_named_with_the_admin_who_has_created_them(db):
+    for name in ("admin", "successor"):
+        namespace_keys.create_key(db, "system", name, KeySecret(f"hash of {name}"), maker=None, by=BY)
+    of_alice = grant(db, "system", "owner", email=ALICE.email)
+    people.record(db, ALICE)
+    private = Holder(HolderKind.EMAIL, "private@example.net")
+    grants.create(db, "system", private, OWNER, by=Actor(f"system/person:{ALICE.email}"))
+
+    by_key = namespace_keys.delete_key(db, "system", "admin", by=BY)
+    deleted = grant_losses.delete(db, of_alice.id, with_descendants=True, by=BY)
+
+    assert by_key.grants[0].id == of_alice.id
+    [warning] = grant_warnings.made_by_holders(deleted.losses).warnings(with_descendants=True)
+    assert "the grants that it has created stay: private@example.net in system" in warning
 
 
 def test_keys_are_named_with_the_grant_that_allowed_them_and_all_with_the_last(db):

@@ -1,4 +1,4 @@
-"""The keys and node tokens that a key or a person has made, also through other keys.
+"""The keys, node tokens and grants that a key or a person has made, also through other keys.
 
 Each function needs `lineages.lock` in its transaction, so that no secret is made between finding and deleting.
 """
@@ -10,7 +10,7 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.statements import Sql, to_json
 from fleet.ledger.records import events
-from fleet.ledger.records.access import revocations
+from fleet.ledger.records.access import grants, revocations
 from fleet.ledger.records.access.lineages import Lineage
 from fleet.ledger.records.access.revocations import Kind, Revocation, secret_subject
 from fleet.model.access.actor import Actor
@@ -42,8 +42,11 @@ END_FORMER = Sql(f"""
 """)
 
 
-def find(conn: Connection, ancestor: str, scope: str | None = None) -> Descendants:
-    """`ancestor` is a key's id, or a `lineages.person_id`. With a `scope`, return only the keys of that namespace."""
+def find(conn: Connection, ancestor: str, scope: str | None = None, *, actor: str) -> Descendants:
+    """`ancestor` is a key's id, or a `lineages.person_id`; `actor` is its name in the audit log.
+
+    With a `scope`, return only the keys of that namespace.
+    """
     in_json = to_json(ancestor)
     keys = []
     for row in KEYS.all(conn, ancestor=in_json, scope=scope):
@@ -53,8 +56,11 @@ def find(conn: Connection, ancestor: str, scope: str | None = None) -> Descendan
         keys.append(
             MadeKey(namespace=row["namespace"], name=row["name"], made_by=lineage.made_by, former_only=former_only)
         )
-    nodes = NODES.scalars(conn, ancestor=in_json) if scope is None else []
-    return Descendants(keys=tuple(keys), nodes=tuple(nodes))
+    if scope is not None:
+        return Descendants(keys=tuple(keys))
+    nodes = NODES.scalars(conn, ancestor=in_json)
+    granted = grants.created_by(conn, [actor, *(f"{key.namespace}/{key.name}" for key in keys)])
+    return Descendants(keys=tuple(keys), nodes=tuple(nodes), grants=tuple(granted))
 
 
 def delete(conn: Connection, keys: Sequence[MadeKey], *, ancestor_name: str, by: Actor) -> None:

@@ -1,7 +1,7 @@
 """Deleting a grant, and what its holders keep: their other grants, and the keys that they have made."""
 
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from sqlalchemy import Connection
@@ -13,6 +13,7 @@ from fleet.model.access.descendants import Descendants
 from fleet.model.access.grant import Grant
 from fleet.model.access.person import Person
 from fleet.model.access.rights import OWNER
+from fleet.model.access.session import actor_of
 from fleet.names import SYSTEM
 
 
@@ -71,5 +72,9 @@ def _made_beyond(conn: Connection, person: Person, ended: Grant, remaining: Coll
     if remaining and (ended.rights != OWNER or SYSTEM in owned):
         return Descendants()
     scope = ended.namespace if remaining and ended.namespace != SYSTEM else None
-    made = descendants.find(conn, lineages.person_id(person), scope)
-    return Descendants(keys=tuple(key for key in made.keys if key.namespace not in owned), nodes=made.nodes)
+    made = descendants.find(conn, lineages.person_id(person), scope, actor=actor_of(person, frozenset({SYSTEM})))
+    return replace(
+        made,
+        keys=tuple(key for key in made.keys if key.namespace not in owned),
+        grants=tuple(grant for grant in made.grants if grant.id != ended.id),
+    )

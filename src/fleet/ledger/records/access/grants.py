@@ -1,6 +1,6 @@
 """The roles of people and groups. A holder has at most one grant in a namespace."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, Final
 from uuid import uuid4
 
@@ -41,6 +41,7 @@ PAGE_OF_NAMESPACE: Final = Sql(f"""
     WHERE g.namespace = :namespace AND g.id > :after_id ORDER BY g.id LIMIT :limit
 """)
 COUNTS: Final = Sql("SELECT issuer, COUNT(*) AS grants FROM grants GROUP BY issuer ORDER BY issuer")
+CREATED_BY: Final = Sql(f"{_SELECT} WHERE g.created_by IN :actors ORDER BY g.namespace, g.holder")
 INSERT: Final = Sql("""
     INSERT INTO grants (id, issuer, kind, holder, namespace, role, tag, subject, created_at, created_by)
     VALUES (:id, :issuer, :kind, :name, :namespace, :role, :tag, :subject, {now}, :by)
@@ -59,6 +60,10 @@ def listing(db: Database, namespace: str | None, limit: int, after: tuple[str, s
 
 def count_by_issuer(db: Database) -> dict[str, int]:
     return {row["issuer"]: row["grants"] for row in COUNTS.all(db)}
+
+
+def created_by(source: Source, actors: Collection[str]) -> list[Grant]:
+    return [_grant_of(row) for row in CREATED_BY.all(source, actors=actors)]
 
 
 def naming(source: Source, person: Person) -> list[Grant]:

@@ -260,7 +260,7 @@ def delete_key(
             add_tombstone(conn, row.key_hash)
             revocations.add(conn, [Revocation(Kind.DELETED_FILE_KEY, row.key_hash)])
         events.record(conn, "namespace", namespace, "key deleted", {"key": name}, by=by)
-        made = descendants.find(conn, row.id, scope)
+        made = descendants.find(conn, row.id, scope, actor=f"{namespace}/{name}")
         if with_descendants:
             descendants.delete(conn, made.keys, ancestor_name=f"{namespace}/{name}", by=by)
         attempts.append((row.key_hash, made))
