@@ -5,7 +5,7 @@ from typing import Final
 
 from fleet import __version__
 
-LEDGER_FORMAT: Final = "r0053"  # the newest file in `ledger/migrations/versions`
+LEDGER_FORMAT: Final = "r0054"  # the newest file in `ledger/migrations/versions`
 RELEASE: Final = f"{__version__}+{LEDGER_FORMAT}"
 RELEASE_HEADER: Final = "Fleet-Release"
 

@@ -26,7 +26,7 @@ TURNS_PER_ROUND = 20
 WARM_TURNS = 5
 NAMESPACE = "shop"
 LISTS = ("instances", "operations", "snapshots")
-# By tag: the guests that have it. Between 500 and 2,000, both searches of `reached.py` are at their worst.
+# By tag: the guests that have it. Between 500 and 2,000, the searches of `reached.py` are at their worst.
 SHARES = {
     "100": "seq % 200 = 0",
     "500": "seq % 40 = 0",

@@ -14,9 +14,10 @@ from fleet.config import load_settings
 from fleet.ledger.checks import troubles
 from fleet.ledger.claims import namespace_use
 from fleet.ledger.db.database import Database
-from fleet.ledger.records import events, reached
+from fleet.ledger.records import events, operations, reached
 from fleet.ledger.records.control_plane import leases
 from fleet.ledger.records.instance_queries import instance_search
+from fleet.ledger.records.snapshots import disk_snapshots
 from fleet.model.access.rights import Rights
 from fleet.services.access.authentication import Caller
 from fleet.services.explaining import timeline
@@ -138,6 +139,7 @@ def reader(filled: Reader, monkeypatch: pytest.MonkeyPatch) -> Reader:
     monkeypatch.setattr(events, "SCANNED_MAX", 100)
     monkeypatch.setattr(instance_search, "FEW", 100)
     monkeypatch.setattr(reached, "FEW", dict.fromkeys(reached.FEW, 100))
+    monkeypatch.setattr(reached, "SOME", 200)
     monkeypatch.setattr(timeline, "ROWS_MAX", 100)
     monkeypatch.setattr(overview, "AGE_SECONDS_MAX", 3600)
     lease = leases.acquire(filled.db, "reconciler", "test", 600)
@@ -193,6 +195,19 @@ def test_page_for_a_key_with_a_tag_reads_few_rows(reader: Reader, tag: str, path
 
     assert response.json()["items"], response.text
     assert reads < READS_MAX
+
+
+@pytest.mark.parametrize("page", [operations.OF_TAG, disk_snapshots.OF_TAG], ids=["operations", "snapshots"])
+def test_page_of_a_tag_is_found_in_an_index_alone(filled: Reader, page: reached.PageOfTag) -> None:
+    values: dict[str, Any] = dict.fromkeys(("state", "instance", "node", "reach_value"))
+    values |= {"namespace": TENANT, "rare_tag": "role", "reach_tag": "role", "at": 100, "uuid": INSTANCE, "limit": 5}
+    for statement in (page.of_few, page.of_some, page.of_many):
+        text, bound = statement.prepare("mysql", values)
+        with filled.db.read() as conn:
+            plan = conn.exec_driver_sql(text.replace("SELECT", "EXPLAIN SELECT", 1), bound).mappings().all()
+
+        [search] = [step for step in plan if str(step["key"]).startswith(("ix_operations", "ix_disk_snapshots"))]
+        assert "Using index" in search["Extra"].split("; "), plan
 
 
 @pytest.mark.parametrize(("caller", "names"), [("admin", ROWS), ("tenant", ROWS // 2)])

@@ -29,6 +29,9 @@ Blob = sa.LargeBinary().with_variant(LONGBLOB(), "mysql", "mariadb")
 Uuid = String(36)
 Name = String(63)
 TagText = String(1129)  # KEY or KEY=VALUE
+# A list finds the page of a tag in these indexes alone (`records/reached.py`).
+_BY_INSTANCE = ("instance_uuid", "created_at", "uuid", "namespace")
+_BY_NAMESPACE = ("namespace", "created_at", "uuid", "instance_uuid")
 
 
 def table(name: str, *items: Any, since: int = 1) -> None:
@@ -47,8 +50,9 @@ def amounts(prefix: str, names: Iterable[str] = CLUSTER_DIMENSIONS, since: int =
     return [column(prefix + name, Amount, "0", since=since) for name in names]
 
 
-def index(*columns: str, since: int = 1, **options: Any) -> sa.Index:
-    return sa.Index(None, *columns, info={"since": since}, **options)
+def index(*columns: str, since: int = 1, name: str | None = None, **options: Any) -> sa.Index:
+    """`name` is for a widened index, which keeps its first name."""
+    return sa.Index(name, *columns, info={"since": since}, **options)
 
 
 def unique_while(name: str, source: str, condition: str) -> Any:
@@ -493,10 +497,10 @@ table(
     column("wait_us", BigInteger, "0", since=52),
     column("counted_at", Moment, "0", since=52),
     index("namespace", "name"),
-    index("instance_uuid", "created_at"),
+    index(*_BY_INSTANCE, "state", since=54, name="ix_disk_snapshots_instance_uuid_created_at"),
     index("state", "created_at"),
     index("created_at", since=16),
-    index("namespace", "created_at", since=16),
+    index(*_BY_NAMESPACE, "state", since=54, name="ix_disk_snapshots_namespace_created_at"),
     index("instance_name", since=18),
     sa.CheckConstraint("pinned = 0 OR state <> 'deleted'", name="pinned"),
     since=15,
@@ -711,7 +715,7 @@ table(
     column("uuid", Uuid, primary_key=True),
     column("kind", String(16)),
     column("state", String(16)),
-    column("instance_uuid", Uuid, index=True),
+    column("instance_uuid", Uuid),
     column("namespace", Name),
     column("node_id", BigInteger),
     column("step", String(32), ""),
@@ -734,7 +738,8 @@ table(
     column("requested_by", String(255), "", since=53),
     index("state", "next_attempt_at"),
     index("node_id", "state"),
-    index("namespace", "created_at"),
+    index(*_BY_INSTANCE, since=54, name="ix_operations_instance_uuid"),
+    index(*_BY_NAMESPACE, since=54, name="ix_operations_namespace_created_at"),
     index("state", "created_at", since=16),
     index("namespace", "state", "created_at", since=16),
 )

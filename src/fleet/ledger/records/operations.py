@@ -6,6 +6,7 @@ lease cannot write. All times come from the database's clock.
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Self
 
 from sqlalchemy import Connection
@@ -98,10 +99,16 @@ LIST_OF_NODE = Sql(_LIST.replace("#", "ix_operations_node_id_state"))
 LIST_OF_NAMESPACE = Sql(_LIST.replace("#", "ix_operations_namespace_created_at"))
 LIST_OF_NAMESPACE_IN_STATE = Sql(_LIST.replace("#", "ix_operations_namespace_state_created_at"))
 LIST_IN_STATE = Sql(_LIST.replace("#", "ix_operations_state_created_at"))
-NEWEST_OF_TAGGED = Sql(f"""
-    SELECT o.uuid {reached.from_tagged("operations o FORCE INDEX (ix_operations_instance_uuid)", "o.instance_uuid")}
-    {_MATCHES} {_NEWEST_FIRST}
-""")
+_page_of_tag = partial(
+    reached.PageOfTag,
+    "operations",
+    f"SELECT {_VIEW}, params {_FROM} WHERE o.uuid IN # ORDER BY created_at DESC, o.uuid DESC",
+    alias="o",
+    by_instance="operations o FORCE INDEX (ix_operations_instance_uuid)",
+    matches=_MATCHES,
+)
+OF_TAG = _page_of_tag(by_namespace="operations o FORCE INDEX (ix_operations_namespace_created_at)")
+OF_TAG_IN_STATE = _page_of_tag(by_namespace="operations o FORCE INDEX (ix_operations_namespace_state_created_at)")
 NEWEST = newest_of_states(
     f"""SELECT o.uuid, created_at AS at FROM operations o FORCE INDEX (ix_operations_state_created_at)
         WHERE o.state = '#' {_MATCHES} {_NEWEST_FIRST}""",
@@ -484,9 +491,9 @@ def listing(
         statement = LIST_OF_INSTANCE
     elif node is not None:
         statement = LIST_OF_NODE
-    elif (of_tagged := reached.if_rare(db, "operations", values)) is not None:
-        statement = LIST_AMONG
-        values = of_tagged | {"uuids": NEWEST_OF_TAGGED.scalars(db, **of_tagged)}
+    elif values["reach_tag"] is not None:
+        page = OF_TAG if state is None else OF_TAG_IN_STATE
+        return [from_row(OperationView, row) for row in page.all(db, values)]
     elif reach is not None:
         statement = LIST_OF_NAMESPACE if state is None else LIST_OF_NAMESPACE_IN_STATE
     elif state is not None:

@@ -93,17 +93,21 @@ _WITHIN_REACH = reached.within("s.namespace", "s.instance_uuid")
 _BEFORE = "[AND (created_at < :at OR (created_at = :at AND uuid < :uuid))]"
 LIST = Sql(f"""
     {_SELECT} {_WITHIN_REACH} [AND name = :name] [AND instance_uuid = :instance] [AND state = :state]
-        [AND instance_uuid IN :instances] [AND uuid IN :uuids] {_BEFORE}
+        [AND instance_uuid IN :instances] {_BEFORE}
     {_NEWEST_FIRST} LIMIT :limit
 """)
-_OF_TAGGED = reached.from_tagged(
-    "disk_snapshots s FORCE INDEX (ix_disk_snapshots_instance_uuid_created_at)", "s.instance_uuid"
+# Like `COUNTS`, but it reads the row only of a snapshot that is not ready yet.
+_COUNTS_IN_INDEX = f"""(entry.state = 'ready' OR (entry.state = 'creating'
+    AND EXISTS (SELECT 1 FROM disk_snapshots s WHERE s.uuid = entry.uuid AND {_IS_BEING_TAKEN})))"""
+OF_TAG = reached.PageOfTag(
+    "snapshots",
+    f"{_SELECT_ANY} WHERE uuid IN # {_NEWEST_FIRST}",
+    alias="entry",
+    by_instance="disk_snapshots entry FORCE INDEX (ix_disk_snapshots_instance_uuid_created_at)",
+    by_namespace="disk_snapshots entry FORCE INDEX (ix_disk_snapshots_namespace_created_at)",
+    matches=f"""{reached.within("namespace", "entry.instance_uuid")} AND {_COUNTS_IN_INDEX}
+        [AND state = :state] {_BEFORE}""",
 )
-# The first reads only the index, and so also finds deleted snapshots and those of other namespaces.
-LATEST_OF_TAGGED = Sql(f"SELECT uuid {_OF_TAGGED} {_BEFORE} {_NEWEST_FIRST} LIMIT :limit")
-LISTED_OF_TAGGED = Sql(f"""
-    SELECT uuid {_OF_TAGGED} AND {COUNTS} {_WITHIN_REACH} [AND state = :state] {_BEFORE} {_NEWEST_FIRST} LIMIT :limit
-""")
 # Retention removes the row of a deleted instance, and its snapshots then have only the name that it had at their time.
 DELETED_INSTANCES = Sql(f"""
     SELECT instance_uuid FROM (
@@ -285,17 +289,12 @@ def listing(
 ) -> list[DiskSnapshot]:
     """Return snapshots, newest first. `before` is the `(created_at, uuid)` of the last one seen."""
     at, uuid = before or (None, None)
-    values: dict[str, Any] = {"name": name, "instance": instance, "instances": instances, "state": state, "uuids": None}
+    values: dict[str, Any] = {"name": name, "instance": instance, "instances": instances, "state": state}
     values |= {"at": at, "uuid": uuid, "limit": limit, **reached.values_of(reach)}
     is_narrow = name is not None or instance is not None or instances is not None
-    of_tagged = None if is_narrow else reached.if_rare(source, "snapshots", values)
-    if of_tagged is None:
+    if is_narrow or values["reach_tag"] is None:
         return _load(LIST, source, **values)
-    latest = LATEST_OF_TAGGED.scalars(source, **of_tagged | {"limit": 2 * limit})
-    found = _load(LIST, source, **values | {"uuids": latest})
-    if len(found) == limit or len(latest) < 2 * limit:
-        return found
-    return _load(LIST, source, **values | {"uuids": LISTED_OF_TAGGED.scalars(source, **of_tagged)})
+    return [_from_row(row) for row in OF_TAG.all(source, values)]
 
 
 def deleted_instances(db: Database, reach: Reach | None, name: str) -> list[str]:
