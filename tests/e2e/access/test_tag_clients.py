@@ -9,7 +9,7 @@ from fleet.client import Client, NotFound
 from tests.ansible.controller import Controller
 from tests.servers import RedisServer, fresh_database
 from tests.support.api.api_client import client_for
-from tests.support.api.served import Served
+from tests.support.api.served import As, Served
 from tests.support.programs.browser import open_page
 from tests.support.rigs import tagged_site
 from tests.support.rigs.sites import Outage
@@ -48,6 +48,18 @@ def key(admin):
 @pytest.fixture(scope="module")
 def living(site):
     return sorted(site.shown.keys() - {"web-gone"})
+
+
+def test_power_routes_of_shaken_fist(site, served, key):
+    web = site.shown["web-noisy"]
+    states = {"poweroff": "stopped", "poweron": "running", "reboothard": "running", "rebootsoft": "running"}
+    with As.login(served.url, NAMESPACE, key) as tagged:
+        for action, state in states.items():
+            assert tagged.post(f"/sf/instances/{web}/{action}").status_code == 200, action
+            assert tagged.get(f"/instances/{web}").json()["state"] == state
+
+        newest = tagged.get(f"/operations?instance={web}&limit=4").json()["items"]
+    assert [operation["kind"] for operation in newest] == ["reboot", "reboot", "start", "stop"]
 
 
 def test_everyday_commands(fleet, key, monkeypatch):

@@ -20,10 +20,13 @@ from fleet.model.errors import Forbidden, WorkerSilent
 from fleet.services.access.caller import Caller
 from tests.servers import RedisServer, fresh_database
 from tests.support.api.api_client import client_for
+from tests.support.ledger.fleet_setup import execute, rows
+from tests.support.ledger.grant_setup import grant
 from tests.support.rigs import tagged_site
 from tests.support.rigs.disk_snapshots import set_limit
 from tests.support.rigs.sites import Outage
 from tests.support.rigs.tagged_site import HIDDEN_ADDRESS, ISO, MARK, SNAPSHOT_NAME, TAG, USED_KEY
+from tests.support.services.sign_in_site import HERE, sign_in_site
 
 pytestmark = pytest.mark.system
 
@@ -139,25 +142,61 @@ def _names(client, path, field="name", **query):
     return sorted(item[field] for item in client.get(path, params={"limit": 1000, **query}).json()["items"])
 
 
-@pytest.mark.parametrize("few", [0, 100], ids=["from the newest row", "from the tagged"])
-def test_lists_have_all_that_has_the_tag(site, client, monkeypatch, few):
+@pytest.fixture(params=[(100, 100), (0, 100), (0, 0)], ids=["few", "some", "many"])
+def _each_search(request, monkeypatch):
+    few, some = request.param
     monkeypatch.setattr(reached, "FEW", dict.fromkeys(reached.FEW, few))
+    monkeypatch.setattr(reached, "SOME", some)
+
+
+@pytest.mark.usefixtures("_each_search")
+def test_lists_have_all_that_has_the_tag(site, client):
     living = sorted(site.shown.keys() - {"web-gone"})
 
     assert _names(client, "/instances") == living
     assert _names(client, "/instances", state="deleted") == ["web-gone"]
     assert _names(client, "/snapshots") == ["own-copy", "web-gone-last"]
     assert _names(client, "/operations", "uuid") == sorted(site.ids_in("operations", site.shown))
+    assert _names(client, "/operations", "instance_uuid", state="failed") == [site.shown["web-failing"]]
     assert _names(client, "/snapshot-coverage") == [name for name in living if name != "web-waiting"]
     assert sorted(instance["name"] for instance in client.get("/sf/instances").json()) == living
     assert "web-1" in [guest["name"] for guest in client.get("/top", params={"limit": 100}).json()["busiest"]]
 
 
+@pytest.mark.usefixtures("_each_search")
 def test_newer_snapshots_of_that_tag_in_another_namespace_shorten_no_page(client):
     first = client.get("/snapshots", params={"limit": 1}).json()
     second = client.get("/snapshots", params={"limit": 1, "cursor": first["next_cursor"]}).json()
 
     assert [snapshot["name"] for snapshot in (*first["items"], *second["items"])] == ["web-gone-last", "own-copy"]
+
+
+@pytest.mark.usefixtures("_each_search")
+@pytest.mark.parametrize(("finished_at", "listed"), [("NULL", ["own-copy"]), ("1", [])], ids=["running", "ended"])
+def test_unfinished_snapshot_is_listed_only_while_its_operation_runs(site, client, finished_at, listed):
+    [own] = rows(site.rig.db, "SELECT uuid, operation_uuid FROM disk_snapshots WHERE name = 'own-copy'")
+    [operation] = rows(site.rig.db, "SELECT finished_at FROM operations WHERE uuid = :operation_uuid", **own)
+
+    def store(state, end):
+        execute(site.rig.db, "UPDATE disk_snapshots SET state = :state WHERE uuid = :uuid", state=state, **own)
+        execute(site.rig.db, f"UPDATE operations SET finished_at = {end} WHERE uuid = :operation_uuid", **own)
+
+    store("creating", finished_at)
+    try:
+        assert _names(client, "/snapshots") == [*listed, "web-gone-last"]
+    finally:
+        store("ready", operation["finished_at"])
+
+
+def test_person_whose_grant_has_the_tag_sees_only_its_guests(site):
+    with sign_in_site(site.rig.db) as signing_in:
+        grant(site.rig.db, site.namespace, "operator", TAG, subject="ann")
+        person = signing_in.auth.verify(signing_in.token(signing_in.secret_of("ann")), HERE)
+    client = client_for(site.rig.context, lambda: person)
+
+    assert _names(client, "/instances") == sorted(site.shown.keys() - {"web-gone"})
+    assert _names(client, "/snapshots") == ["own-copy", "web-gone-last"]
+    assert client.get(f"/instances/{site.hidden[f'{MARK}-db']}").status_code == 404
 
 
 def test_tag_without_a_value_takes_each_value(site, caller):
