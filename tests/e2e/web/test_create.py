@@ -162,7 +162,7 @@ def test_admin_uploads_an_image_that_a_tenant_can_only_use(
     page.fill("Name", name)
     (tmp_path / "disk.vmdk").write_bytes(b"KDMV" + bytes(100_000))
     page.choose_file("File", tmp_path / "disk.vmdk")
-    page.sees("is a VMDK image")
+    page.sees("disk.vmdk is a VMDK image")
     page.choose_file("File", tmp_path / "disk.qcow2")
     page.fill("Firmware", "uefi")
     page.activate("Upload")

@@ -101,14 +101,14 @@ def foresee(ctx: Context, wanted: NewImage) -> list[str]:
     """Raise what `add` would raise, or return its warnings."""
     store = ImageStore(ctx.settings.blobs_path)
     _check_before_reading(ctx, store, wanted)
-    facts = _inspect_file(store, wanted.file, wanted.name)
+    facts = _inspect_file(store, wanted.file, wanted.file_name or wanted.name)
     warnings = []
     if facts is not None:
         arch = _checked_arch(wanted, facts)
         firmware = _checked_firmware(wanted, arch, facts)
         if wanted.file.head is None:  # a boot loader can lie behind the head
             warnings += boot_check.doubts(facts, wanted.name, arch, firmware)
-    warnings += _foresee_digests(wanted.file, wanted.name)
+    warnings += _foresee_digests(wanted.file, wanted.file_name or wanted.name)
     if wanted.initrd is not None:
         _inspect_file(store, wanted.initrd, wanted.name, is_initrd=True)
         warnings += _foresee_digests(wanted.initrd, wanted.name, is_initrd=True)
@@ -121,7 +121,7 @@ def _add(ctx: Context, wanted: NewImage, keyed: Keyed | None, *, by: Actor) -> I
     hand_over_at = time.monotonic() + HAND_OVER_SECONDS
     try:
         _check_before_reading(ctx, store, wanted)
-        file, facts = _import_file(store, wanted.file, wanted.name, stored, hand_over_at)
+        file, facts = _import_file(store, wanted.file, wanted.file_name or wanted.name, stored, hand_over_at)
         arch = _checked_arch(wanted, facts)
         initrd = None
         if wanted.initrd is not None:

@@ -157,7 +157,7 @@ async function send(
 export function refusal(status, document, token) {
   if (status === 401 && token && token === session?.token) {
     if (session.secret) renewToken().catch(() => {}); // The next request reports an outage.
-    else setSession(null, "Your session has expired.");
+    else setSession(null, "Your session has expired, or your access has ended.");
   }
   return new Problem(status, document);
 }
