@@ -9,6 +9,7 @@ from fleet.client.session import Session
 
 PROVIDER_PATH: Final = "/auth/identity-provider"
 GRANTS_PATH: Final = "/auth/grants"
+SIGN_OUT_PATH: Final = "/auth/people/sign-out"
 
 
 class ProviderSettings(TypedDict, total=False):
@@ -85,6 +86,14 @@ class Grants:
         """Return the keys that its holders have made and could make no more. `with_descendants` deletes them too."""
         query = {"with_descendants": with_descendants or None}
         return Descendants.of(self._session.request("DELETE", f"{GRANTS_PATH}/{segment(grant_id)}", query=query))
+
+    def sign_out(
+        self, *, email: str | None = None, subject: str | None = None, with_descendants: bool = False
+    ) -> Descendants:
+        """End all sessions of a person. Return the keys that the person has made; `with_descendants` deletes them."""
+        body = without_none(email=email, subject=subject)
+        query = {"with_descendants": with_descendants or None}
+        return Descendants.of(self._session.request("POST", SIGN_OUT_PATH, body, query=query))
 
     def people(self) -> list[Person]:
         """List those who have signed in, with their grants."""

@@ -14,6 +14,7 @@ Only the login compares releases. That is enough, because an API refuses the tok
 
 import json
 import os
+import re
 import secrets
 import ssl
 import threading
@@ -196,7 +197,7 @@ class Session:
             idempotency_key = secrets.token_hex(16)
         response = self.send(method, path, body, idempotency_key=idempotency_key, timeout=timeout)
         if not response.ok:
-            raise response.error(path, body=body)
+            raise response.error(path, *self._other_namespace_hints(response, path, body), body=body)
         return response.body
 
     def get(self, path: str, /, **query: Any) -> Any:
@@ -314,6 +315,20 @@ class Session:
             timeout=self.timeout,
         )
 
+    def _other_namespace_hints(self, response: Response, path: str, body: Any) -> list[str]:
+        """For a token of one namespace, the person's other namespaces do not exist."""
+        if self._login is None or not response.code or response.body.get("missing") != "namespace":
+            return []
+        named = [*re.split(r"[/?&=]|%2F", path), body.get("namespace") if isinstance(body, Mapping) else None]
+        others = [name for name in self._login.namespaces if name != self.namespace and name in named]
+        return [f"you work in {self.namespace}; for {name}, add --as {name} or set FLEET_NAMESPACE" for name in others]
+
+    def _login_advice(self, login: Login, response: Response) -> str:
+        subject = f"the login of {login.person} at {self.url}"
+        if working := [name for name in response.body.get("namespaces", ()) if name != self.namespace]:
+            return f"{subject} works in {', '.join(working)}; choose with --as {working[0]} or FLEET_NAMESPACE"
+        return f"{subject} does not work" + ("; run `fleet login`" if response.status < 429 else "")
+
     def _log_in(self) -> str:
         for _ in self._hosts:
             token, release = self._ask_for_token()
@@ -334,8 +349,7 @@ class Session:
             request = self._public_request("POST", SESSION_TOKEN_PATH, body)
         response = self._patiently(request, self._to_any_host)
         if response.code and login is not None:
-            advice = f"the login of {login.person} at {self.url} does not work"
-            raise response.error(request.path, f"{advice}; run `fleet login`" if response.status < 429 else advice)
+            raise response.error(request.path, self._login_advice(login, response))
         if response.code:
             source = f" with the key from {self._key_source}" if self._key_source else ""
             raise response.error("/auth", f"login failed at {self.url} for the namespace {self.namespace}{source}")

@@ -17,6 +17,7 @@ class Login:
     person: str = ""
     namespace: str = ""
     grant: str | None = None  # the chosen one in `namespace`
+    namespaces: list[str] = field(default_factory=list)  # all of the sign-in, for hints
     ca_file: str | None = None
 
     def is_for(self, url: str | Sequence[str]) -> bool:

@@ -97,6 +97,7 @@ SENTENCES: Final[Mapping[str, Sentence]] = {
     "grant bound": f"The grant{_HOLDER} now belongs to the person who signed in[, with the subject {{subject}}]",
     "sign-in refused": "The sign-in[ of {person}] was refused[: {reason}]",
     "signed out": either("key", "A token of the key {key} was signed out", "{person|A person} signed out"),
+    "signed out by the admin": "All sessions[ of {person}] were ended",
     "session ended": with_phrase(
         "The session[ of {person}] ended[, because {phrase}]",
         "cause",

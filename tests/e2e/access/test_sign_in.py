@@ -12,7 +12,7 @@ from types import SimpleNamespace
 import pytest
 
 from fleet.api.routers.sign_in import PROVIDER_THREADS
-from fleet.client import Client, Unauthenticated
+from fleet.client import Client, InvalidRequest, Unauthenticated
 from fleet.ledger.records.access import grants
 from fleet.services.access.failed_logins import SIGN_IN_STEPS_MAX
 from fleet.trial.control_plane import command_path
@@ -118,6 +118,7 @@ def test_login_serves_later_commands_and_the_client_until_the_logout(site, tmp_p
         logs = site.first.log.read_text() + site.second.log.read_text()
         assert [text for text in (client._token, *client._login.secret.split(".")) if text in logs] == []
     assert "fleet login" in fleet(site, "--as", site.name, "instance", "list").err
+    assert "fleet login" in fleet(site, "instance", "list").err
 
 
 def test_command_says_when_to_sign_in_again(site):
@@ -130,6 +131,60 @@ def test_command_says_when_to_sign_in_again(site):
     assert "your grant was removed or changed; sign in again" in refused.err
     assert "run `fleet login`" in refused.err
     assert "the key" not in refused.err
+
+
+def test_refusals_name_the_namespaces_in_which_the_login_works(site, new_name):
+    shop = grant(site.rig.db, new_name("shop"), "viewer", group=site.name).namespace
+    assert fleet_login(site, "--url", site.first.url, "--as", site.name).code == 0
+
+    assert f"add --as {shop}" in fleet(site, "instance", "show", f"{shop}/web-1").err
+    assert f"works in {shop}, {site.name}; choose with --as" in fleet(site, "--as", "system", "instance", "list").err
+    with Client(site.first.url, key=site.first.admin_key) as admin:
+        admin.grants.delete(site.grant.id)
+    assert f"works in {shop}; choose with --as {shop}" in fleet(site, "instance", "list").err
+
+
+def test_admin_signs_out_one_member_of_a_group(site):
+    as_admin = {"FLEET_URL": site.second.url, "FLEET_KEY": site.first.admin_key}
+    named = ("--email", f"{site.name}@Example.org")
+    keys = f"/auth/namespaces/{site.name}/keys"
+    colleague = SimpleNamespace(**vars(site) | {"name": f"bob-{site.name}"})
+    site.provider.set_account(colleague.name, {"groups": [site.name]})
+    with (
+        person_at(colleague, site.first) as bob,
+        person_at(site, site.first) as ann,
+        site.rig.attach(ann.token, site.rig.guest(ann)) as console,
+    ):
+        assert ann.post(keys, {"name": "of-ann"}).is_success
+        assert bob.post(keys, {"name": "of-bob"}).is_success
+        refusal = fleet(site, "grant", "delete", site.name, *named, **as_admin).err
+        assert re.search(rf"(?s)through .*group {site.name}.*fleet grant sign-out --email", refusal)
+
+        done = fleet(site, "grant", "sign-out", *named, **as_admin)
+
+        assert (ann.get("/instances").status_code, close_frame(console).code) == (401, 4002)
+        assert re.search(r"(?s)of-ann, made by .* keeps working.*can sign in again", done.err)
+        with Client(site.second.url, key=site.first.admin_key) as admin:
+            admin.grants.sign_out(subject=site.name, with_descendants=True)
+        assert [key["name"] for key in bob.get(keys).json()["items"]] == ["of-bob"]
+
+
+def test_audit_of_sign_ins_has_a_refused_person(site):
+    site.provider.set_account(site.name, {})
+    with pytest.raises(AssertionError, match="no access to this cluster"):
+        sign_in(site)
+
+    listed = fleet(site, "audit", "--sign-ins", "--json", FLEET_URL=site.second.url, FLEET_KEY=site.first.admin_key)
+
+    assert {"signed in", "sign-in refused"} <= {event["message"] for event in listed.json["items"]}
+
+
+def test_real_provider_tells_a_wrong_client_secret_from_the_right_one(site):
+    settings = site.provider.settings
+    with Client(site.second.url, key=site.first.admin_key) as admin:
+        with pytest.raises(InvalidRequest, match="invalid_client"):
+            admin.identity_provider.set(client_secret="wrong")
+        assert admin.identity_provider.set(client_secret=settings.client_secret).has_client_secret
 
 
 def test_deleted_grant_ends_its_console_and_its_keys_on_the_other_host(site):

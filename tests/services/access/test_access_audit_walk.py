@@ -312,6 +312,7 @@ def on_people(site: Outage, walk: Walk) -> None:
         begun = walk.client.post("/auth/sign-in/begin", json={}).json()
         redirect = provider.authorize(begun["authorization_url"], "ann")
         walk("POST /auth/sign-in/finish", {"flow": begun["flow"], **redirect}, by="system/person:ann")
+    walk("POST /auth/people/sign-out", {"subject": "ann"})
     walk(f"DELETE /auth/grants/{grant['id']}")
     walk("DELETE /auth/identity-provider")
 

@@ -1,11 +1,15 @@
 """Only a provider that answers is stored, and its secret goes to no other."""
 
+import ssl
+import time
+
 import pytest
 
 from fleet.ledger.records import events
 from fleet.ledger.records.access import namespaces, providers
 from fleet.model.errors import ChangedMeanwhile, InvalidRequest
 from fleet.services.access.provider_setup import set_provider
+from tests.support.api.certificates import write_pair
 from tests.support.api.scripted_api import dead_host
 from tests.support.ledger.grant_setup import BY, grant
 from tests.support.services.mock_provider import MockProvider
@@ -47,6 +51,28 @@ def test_a_refused_provider_changes_nothing(db, provider, dead):
             change(db, **changes)
 
     assert providers.get(db) == stored
+
+
+def test_only_a_clear_refusal_of_the_client_prevents_a_change(db, provider):
+    provider.token_error = "invalid_client"
+    with pytest.raises(InvalidRequest, match="client_secret: the provider refuses the client fleet"):
+        change(db, client_secret="wrong")
+    assert providers.get(db).settings.client_secret == SECRET
+
+    provider.token_error = "unauthorized_client"
+    change(db, client_secret="second")
+    provider.status_of["/token"] = 500
+    assert change(db, client_secret="third").provider.settings.client_secret == "third"
+
+
+def test_untrusted_certificate_points_to_the_setting_of_the_ca(db, tmp_path):
+    now = int(time.time())
+    write_pair(tmp_path, now - 60, now + 3600)
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(tmp_path / "cert.pem", tmp_path / "key.pem")
+
+    with MockProvider(tls) as mock, pytest.raises(InvalidRequest, match=r"ca_certificate: .* not trusted"):
+        change(db, issuer=mock.issuer, client_id="fleet", url="https://fleet.example.org")
 
 
 def test_only_the_same_client_keeps_the_secret(db, provider):

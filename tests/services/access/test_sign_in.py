@@ -3,9 +3,11 @@ from dataclasses import asdict
 
 import pytest
 
-from fleet.ledger.records.access import grants
+from fleet.ledger.records.access import grants, namespace_keys, sign_outs
+from fleet.ledger.records.access.namespace_keys import KeySecret
+from fleet.model.access.grant import Holder, HolderKind
 from fleet.model.access.rights import Rights
-from fleet.model.errors import Forbidden, InvalidRequest, Unauthenticated
+from fleet.model.errors import Conflict, Forbidden, InvalidRequest, Unauthenticated
 from fleet.services.access.sessions import challenge_of
 from tests.support.databases.time_travel import ago
 from tests.support.ledger.fleet_setup import rows
@@ -146,3 +148,24 @@ def test_sign_out_ends_all_tokens_of_that_session_only(site):
     with pytest.raises(Unauthenticated, match="you have signed out"):
         site.token(secret)
     assert [entry["by"] for entry in entries(site.db, "signed out")] == ["shop/person:ann"]
+
+
+def test_request_that_a_sign_out_by_the_admin_overtakes_makes_no_key(site):
+    caller = site.auth.verify(site.token(site.secret_of("ann")), HERE)
+
+    sign_outs.sign_out(site.db, Holder(HolderKind.SUBJECT, "ann"), with_descendants=True, by=BY)
+
+    with pytest.raises(Unauthenticated, match="has just ended"):
+        namespace_keys.create_key(site.db, "shop", "late", KeySecret("hash"), maker=caller.maker, by=caller.by)
+    assert site.accepts(site.token(site.secret_of("ann")))
+
+
+def test_address_of_two_people_signs_nobody_out(site):
+    grant(site.db, "shop", "viewer", subject="kim")
+    site.provider.accounts = {name: {"email": "it@example.org", "email_verified": True} for name in ("ann", "kim")}
+    tokens = [site.token(site.secret_of(name)) for name in ("ann", "kim")]
+
+    with pytest.raises(Conflict, match="by its subject: ann, kim"):
+        sign_outs.sign_out(site.db, Holder(HolderKind.EMAIL, "it@example.org"), with_descendants=False, by=BY)
+
+    assert all(map(site.accepts, tokens))

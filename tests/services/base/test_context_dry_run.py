@@ -12,10 +12,11 @@ from sqlalchemy import inspect
 from fleet.api import dry_run
 from fleet.ledger.checks import address_list
 from fleet.ledger.nodes import samples
-from fleet.ledger.records.access import namespaces
+from fleet.ledger.records.access import namespaces, people
 from fleet.ledger.records.snapshots import snapshot_policies
 from fleet.ledger.records.task_state import maintenance_guests
 from fleet.model.access.actor import FLEET
+from fleet.model.access.person import Person
 from fleet.model.domains.domain import DomainState
 from fleet.model.storage import storage_pools
 from fleet.model.storage.storage_pools import PoolSample
@@ -118,7 +119,7 @@ def test_no_dry_run_of_any_route_changes_the_ledger_the_queues_or_a_file(site: O
     """A new route with a dry run needs an accepted request in one of these walks."""
     for walk in (on_an_instance, on_snapshots, on_disks_and_images, on_administration, on_nodes, on_a_maintenance):
         walk(site, twice)
-    on_people(twice)
+    on_people(site, twice)
     backtest = twice.accepted("POST /admin/backtests", {"history_seconds": 3600})  # last: it writes in the background
     twice.client.post(f"/admin/backtests/{backtest['id']}/cancel")
 
@@ -220,7 +221,7 @@ def on_disks_and_images(site: Outage, twice: Twice) -> None:
     site.work()
 
 
-def on_people(twice: Twice) -> None:
+def on_people(site: Outage, twice: Twice) -> None:
     grant = {"namespace": "system", "group": "web", "role": "viewer"}
     client = {"client_id": "fleet", "url": "https://fleet.example.org"}
 
@@ -230,6 +231,9 @@ def on_people(twice: Twice) -> None:
         twice.accepted("PATCH /auth/identity-provider", {"issuer": provider.issuer, **client})
     twice.accepted("POST /auth/grants", grant)
     changed = twice.accepted("POST /auth/grants", {**grant, "role": "operator"})
+    twice.refused("POST /auth/people/sign-out", {"subject": "ann"})
+    people.record(site.db, Person(issuer=provider.issuer, subject="ann", groups=("web",)))
+    twice.accepted("POST /auth/people/sign-out", {"subject": "ann"})
     twice.accepted(f"DELETE /auth/grants/{changed['id']}")
     twice.accepted("DELETE /auth/identity-provider")
 

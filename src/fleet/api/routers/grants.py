@@ -17,12 +17,13 @@ from fleet.api.problems import errors
 from fleet.api.routers.namespaces import revoking
 from fleet.api.routing import make_router
 from fleet.api.schemas import ResponseModel, Timestamp, source
-from fleet.ledger.records.access import grant_losses, grants, people
+from fleet.ledger.records.access import grant_losses, grants, people, sign_outs
 from fleet.ledger.records.access.people import KnownPerson
 from fleet.model.access.grant import GrantState, Holder, HolderKind, folded_email
 from fleet.model.access.permissions import Permission
 from fleet.model.access.rights import Role
 from fleet.model.access.rights_body import RightsBody
+from fleet.model.body_problems import StrictModel
 from fleet.model.errors import NoSuch
 from fleet.model.request import Name
 from fleet.services.access import grant_warnings, namespaces
@@ -67,6 +68,25 @@ class GrantBody(RightsBody):
     @property
     def holders(self) -> list[Holder]:
         return [Holder(kind, getattr(self, kind)) for kind in HolderKind if getattr(self, kind) is not None]
+
+
+class PersonBody(StrictModel):
+    """It has exactly one of `email` and `subject`."""
+
+    email: Annotated[ProviderName, AfterValidator(_email)] | None = Field(
+        None, description="As `GET /auth/people` has it"
+    )
+    subject: ProviderName | None = Field(None, description="The provider's id of a person: the claim `sub`")
+
+    @model_validator(mode="after")
+    def _require_one_name(self) -> Self:
+        if (self.email is None) == (self.subject is None):
+            raise ValueError("a person needs exactly one of email and subject")
+        return self
+
+    @property
+    def holder(self) -> Holder:
+        return Holder(HolderKind.EMAIL, self.email) if self.email else Holder(HolderKind.SUBJECT, str(self.subject))
 
 
 class GrantSearch(Paging):
@@ -171,3 +191,26 @@ def list_people(ctx: ContextDep, paging: PagingQuery) -> Page[PersonAnswer]:
 
     found = people.listing(ctx.database, paging.limit + 1, paging.number() or 0)
     return paging.page(found, show, lambda known: str(known.id))
+
+
+@router.post("/people/sign-out", operation_id="person_sign_out", responses=errors(404, 409, 422))
+@needs(Permission.MANAGE_CLUSTER)
+@takes_dry_run
+async def sign_out_person(
+    ctx: ContextDep,
+    auth: AuthenticatorDep,
+    caller: CallerDep,
+    body: PersonBody,
+    *,
+    with_descendants: WithDescendants = False,
+) -> DescendantsAnswer:
+    """End all sessions and consoles of a person, and name the keys that the person has made.
+
+    The grants stay, so the person can sign in again unless the provider refuses that.
+    """
+    end = partial(sign_outs.sign_out, ctx.database, body.holder, with_descendants=with_descendants, by=caller.by)
+    async with nullcontext() if ctx.database.is_dry_run else revoking(auth):
+        loss = await run_sync(end)
+    answer = DescendantsAnswer.of_found(loss.made, with_descendants=with_descendants)
+    answer.warnings += grant_warnings.of_sign_out(loss)
+    return answer

@@ -118,7 +118,7 @@ def show_provider(ctx: ContextDep) -> ProviderAnswer:
 async def change_provider(
     ctx: ContextDep, auth: AuthenticatorDep, caller: CallerDep, body: ProviderBody
 ) -> ProviderAnswer:
-    """Name the identity provider, or change its settings. The provider must answer, and name this issuer.
+    """Name the identity provider, or change its settings. The provider must name this issuer, and accept the client.
 
     A new provider needs `issuer`, `client_id` and `url`. Another issuer, client or groups claim ends all sessions.
     """

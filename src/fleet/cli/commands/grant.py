@@ -1,5 +1,6 @@
 """`fleet grant`."""
 
+import shlex
 from collections.abc import Mapping
 from typing import Annotated, Any, Final
 
@@ -14,8 +15,9 @@ from fleet.cli.printing.output import warn
 from fleet.cli.printing.sorting import SortOptions
 from fleet.cli.rehearsal import DryRun, send_or_rehearse
 from fleet.cli.session import CliContext
+from fleet.client.grants import SIGN_OUT_PATH
 from fleet.client.routes import without_none
-from fleet.model.access.grant import Holder, HolderKind
+from fleet.model.access.grant import Holder, HolderKind, folded_email
 from fleet.model.access.rights import Role
 
 app = CommandGroup()
@@ -75,8 +77,7 @@ def delete(
     holder = _only_holder(email, subject, group)
     grants = cli.api.grants.find(namespace, **{holder.kind.value: holder.name})
     if not grants:
-        problem = {"code": "not_found", "missing": "grant", "detail": f"{holder} has no grant in {namespace}"}
-        raise CliRefusal(problem, hints=[f"List them: fleet grant list {namespace}"])
+        raise _no_such_grant(cli, namespace, holder)
     # The grant that lets someone in goes first. An earlier issuer's needs a further command.
     grant, *others = sorted(grants, key=lambda grant: grant.state == "inactive")
     path = f"{PATH}/{grant.id}"
@@ -88,6 +89,33 @@ def delete(
         _report(cli, answer, f"the grant of {holder} in {namespace} is deleted")
 
 
+@app.command("sign-out")
+def sign_out(
+    cli: CliContext,
+    *,
+    email: Email = None,
+    subject: Subject = None,
+    with_descendants: Annotated[
+        bool, Option("--with-descendants", help="Also delete the keys that the person has made")
+    ] = False,
+    dry_run: DryRun = False,
+    exit_code: ExitCode = False,
+) -> None:
+    """End all sessions and consoles of one person, and name the keys that the person has made.
+
+    The grants stay, so the person can sign in again unless the provider refuses that.
+    """
+    if len(email or ()) + len(subject or ()) != 1:
+        raise Misused("give exactly one --email or --subject")
+    person = _only_holder(email, subject, None)
+    body = {person.kind.value: person.name}
+    answer = send_or_rehearse(
+        cli, "POST", SIGN_OUT_PATH, body, dry_run=dry_run, exit_code=exit_code, with_descendants=with_descendants
+    )
+    if answer is not None:
+        _report(cli, answer, f"all sessions and consoles of {person} have ended")
+
+
 @app.command()
 def people(cli: CliContext, order: SortOptions) -> None:
     """List the people who have signed in, or have tried to, with the roles that they hold."""
@@ -96,6 +124,35 @@ def people(cli: CliContext, order: SortOptions) -> None:
         found = [person | {"grants": ", ".join(map(_summary, person["grants"]))} for person in found]
     found = order.ordered(cli.output, found, ["email", "subject"])
     cli.output.listing(found, ("email", "subject", "groups", "grants", "last_seen_at"), title="people")
+
+
+def _no_such_grant(cli: CliContext, namespace: str, holder: Holder) -> CliRefusal:
+    """A person may hold a role through a group, or under another name."""
+    held = [
+        grant
+        for person in cli.api.get_all("/auth/people")
+        if _is_named(person, holder)
+        for grant in person["grants"]
+        if grant["namespace"] == namespace
+    ]
+    detail = f"{holder} has no grant in {namespace}"
+    hints = []
+    if held:
+        others = dict.fromkeys(str(Holder(HolderKind(grant["kind"]), grant["holder"])) for grant in held)
+        detail += f" under that name, but holds a role there through {', '.join(others)}"
+    if any(grant["kind"] == HolderKind.GROUP for grant in held):
+        hints = [
+            "At the provider, disable the person or take the person out of the group.",
+            f"Then end the sessions and see the keys: fleet grant sign-out --{holder.kind} {shlex.quote(holder.name)}",
+        ]
+    problem = {"code": "not_found", "missing": "grant", "detail": detail}
+    return CliRefusal(problem, hints=[*hints, f"List the grants: fleet grant list {namespace}"])
+
+
+def _is_named(person: Mapping[str, Any], holder: Holder) -> bool:
+    if holder.kind is HolderKind.EMAIL:
+        return folded_email(person["email"] or "") == folded_email(holder.name)
+    return holder.kind is HolderKind.SUBJECT and person["subject"] == holder.name
 
 
 def _only_holder(email: list[str] | None, subject: list[str] | None, group: list[str] | None) -> Holder:

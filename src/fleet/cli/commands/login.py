@@ -50,6 +50,7 @@ def login(
         secret, answer = _ask_for_code(session, verifier)
     grant = _choose(answer["grants"], cli.namespace if cli.is_namespace_given else None)
     done = replace(pending, secret=secret, person=answer["person"], namespace=grant["namespace"], grant=grant["id"])
+    done = replace(done, namespaces=sorted({held["namespace"] for held in answer["grants"]}))
     with _session_of(cli, done) as session:
         session.token()  # a session that is not used at once expires
     logins.store(done)

@@ -21,7 +21,7 @@ HUMAN_COLUMNS: Final = ("at", "by", "object", "message", "change")
 COLUMNS: Final = ("at", "by", "object_type", "object_id", "level", "message", "change")
 CSV_COLUMNS: Final = (*COLUMNS, "instance_name", "sentence")
 ROWS_DEFAULT: Final = 100
-SIGNED_IN: Final = "signed in"
+SIGN_IN_MESSAGES: Final = "sign*"  # `signed in`, `sign-in refused` and the sign-outs
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,13 +30,15 @@ class AuditOptions(EventOptions):
     target: Annotated[str, Option("--object", metavar="TYPE[:ID]", help="Such as node:hv1, key:ci/bot, claim")] = ""
     by: Annotated[str, Option(help="Only this author: system/ops, ann@example.com, 'ci/' (any key), 'ctl:*'")] = ""
     everything: Annotated[bool, Option("--all", help="Include sign-ins, and events without an author")] = False
-    sign_ins: Annotated[bool, Option("--sign-ins", help="List the sign-ins of keys and people instead")] = False
+    sign_ins: Annotated[bool, Option("--sign-ins", help="List sign-ins, also refused ones, and sign-outs instead")] = (
+        False
+    )
 
     def query(self) -> dict[str, Any]:
         query = EventOptions.query(self)
         if self.sign_ins and self.message:
             raise Misused("--sign-ins cannot be combined with --message")
-        return {**query, "message": SIGNED_IN} if self.sign_ins else query
+        return {**query, "message": SIGN_IN_MESSAGES} if self.sign_ins else query
 
     @property
     def rows_max(self) -> int:

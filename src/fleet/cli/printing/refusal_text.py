@@ -77,7 +77,10 @@ def reworded(error: ApiError | UnexpectedResponse | WaitError) -> CliRefusal:
         return CliRefusal({"code": "unexpected", "status": error.status, "detail": error.message}, hints=error.hints)
     if error.path in {"/auth", SESSION_TOKEN_PATH}:
         return CliRefusal(error.problem, hints=error.hints[:1])  # where it failed; the footer has the remedy
-    return describe_refusal(error.problem, error.path, error.body)
+    refusal = describe_refusal(error.problem, error.path, error.body)
+    if error.problem.get("missing") == "namespace":  # the person's login may have that namespace
+        refusal.hints = (*error.hints[:-1], *refusal.hints)  # the client's last hint only names the path
+    return refusal
 
 
 def describe_refusal(document: Mapping[str, Any], url: str, body: Any) -> CliRefusal:
@@ -132,6 +135,8 @@ def _not_found(message: str, kind: str, names: Mapping[str, str]) -> tuple[str, 
         kind = "namespace"
     if kind == "identity_provider":
         return "no identity provider is set", ["To name one: fleet identity-provider set ISSUER"]
+    if kind == "person":
+        return message, ["List them: fleet grant people"]
     if kind == "quota":
         return f"namespace {names['namespace']} has no quota", []
     if kind == "key":

@@ -16,6 +16,7 @@ class UsedSecret(NamedTuple):
 class UsedGrant(NamedTuple):
     person: Person
     grant_id: str
+    session_id: str | None = None
 
 
 Maker = UsedSecret | UsedGrant

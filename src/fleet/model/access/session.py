@@ -33,6 +33,7 @@ IDLE_US: Final[Mapping[SessionClient, int]] = {
 
 class SessionEnd(StrEnum):
     SIGNED_OUT = "signed_out"
+    BY_ADMIN = "by_admin"
     REFUSED = "refused"  # by the provider
     NO_GRANT = "no_grant"
     UNREADABLE = "unreadable"  # its refresh token was sealed with another AUTH_SECRET

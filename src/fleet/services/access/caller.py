@@ -28,12 +28,13 @@ class Caller:
     rights: Rights = OWNER
     person: Person | None = None  # in place of a key
     grant_id: str | None = None  # of the person
+    session_id: str | None = None
 
     @property
     def maker(self) -> Maker | None:
         """Who learns a secret that the caller asks for."""
         if self.person is not None and self.grant_id is not None:
-            return UsedGrant(self.person, self.grant_id)
+            return UsedGrant(self.person, self.grant_id, self.session_id)
         if self.secret_created_at_us is None:
             return None
         return UsedSecret(self.namespace, self.key, self.secret_created_at_us)

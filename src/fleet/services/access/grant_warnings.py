@@ -29,6 +29,11 @@ def of_change(former: Grant, losses: Sequence[Loss]) -> list[str]:
     return [replaced, *_kept(losses, former.namespace), *made_by_holders(losses).warnings(with_descendants=False)]
 
 
+def of_sign_out(loss: Loss) -> list[str]:
+    again = f"{loss.person.name} can sign in again, unless the identity provider refuses that"
+    return [*_kept([loss], None), again] if loss.remaining else []
+
+
 def _kept(losses: Sequence[Loss], namespace: str | None) -> list[str]:
     sentences = [
         f"{loss.person.name} keeps the role {grant.described_rights} in {grant.namespace}, granted to {grant.holder}"

@@ -5,10 +5,11 @@ counts at once, and a withdrawn one no longer does.
 """
 
 import logging
+import secrets
 import ssl
 import time
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from http import HTTPStatus
@@ -44,6 +45,7 @@ ID_TOKEN_AGE_SECONDS_MAX: Final = 600
 NAME_CHARACTERS_MAX: Final = 255
 GROUPS_MAX: Final = 1000
 QUOTE_CHARACTERS_MAX: Final = 200
+UNTRUSTED: Final = "its certificate is not trusted"
 OFFLINE_SCOPE: Final = "offline_access"
 USEFUL_SCOPES: Final = ("email", "profile", "groups", OFFLINE_SCOPE)
 # With a symmetric algorithm, whoever knows the published key could sign.
@@ -157,6 +159,17 @@ class ProviderClient:
             answer = self._app.fetch_access_token(self._provider.redirect_uri, code=code, code_verifier=code_verifier)
         return Tokens(answer=answer)
 
+    def accepts_client(self) -> bool:
+        """Redeem a made-up code: a provider checks the client first. Only `invalid_client` is a clear no."""
+        with suppress(ProviderUnavailable, Unauthenticated), _translated_errors(self._provider):
+            try:
+                self._app.fetch_access_token(
+                    self._provider.redirect_uri, code=secrets.token_urlsafe(), code_verifier=secrets.token_urlsafe(48)
+                )
+            except AuthlibBaseError as error:
+                return str(error.error) != "invalid_client"
+        return True
+
     def refresh(self, refresh_token: str) -> Tokens:
         """The provider may have replaced the refresh token. Store the new one before any further call."""
         with _translated_errors(self._provider):
@@ -254,7 +267,7 @@ def _first_cause(error: BaseException) -> str:
     while error.__context__ is not None:
         error = error.__context__
     if isinstance(error, ssl.SSLCertVerificationError):
-        return f"its certificate is not trusted ({error.verify_message})"
+        return f"{UNTRUSTED} ({error.verify_message})"
     return _quoted(getattr(error, "strerror", None) or error)
 
 

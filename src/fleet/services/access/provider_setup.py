@@ -63,7 +63,7 @@ def _require_unchanged(expected: Values, before: Provider | None, after: Provide
 def _check(settings: Provider) -> None:
     from authlib.common.security import is_secure_transport  # noqa: PLC0415 - Authlib takes long to import
 
-    from fleet.services.access.identity_provider import discover  # noqa: PLC0415
+    from fleet.services.access.identity_provider import UNTRUSTED, discover  # noqa: PLC0415
 
     for name in ("issuer", "url"):
         if not is_secure_transport(getattr(settings, name)):
@@ -74,9 +74,15 @@ def _check(settings: Provider) -> None:
         except (ssl.SSLError, TypeError, ValueError):
             raise invalid("ca_certificate", "holds no certificate in the PEM format") from None
     try:
-        discover(settings)
+        client = discover(settings)
     except ProviderUnavailable as error:  # as an outage, it would make clients try again
+        if UNTRUSTED in error.detail:
+            raise invalid("ca_certificate", f"{error.detail}; if it has a private CA, give that") from error
         raise invalid("issuer", error.detail) from error
+    if not client.accepts_client():
+        secret = "with this secret" if settings.client_secret else "without a secret"
+        refusal = f"the provider refuses the client {settings.client_id} {secret} (invalid_client); check both there"
+        raise invalid("client_secret", refusal)
 
 
 def _of_earlier_grants(db: Database, issuer: str) -> list[str]:

@@ -24,6 +24,7 @@ from fleet.services.access.caller import Caller
 REFRESH_TOKEN: Final = "refresh token"  # the purpose of its seal  # noqa: S105
 ENDS: Final[Mapping[SessionEnd, str]] = {
     SessionEnd.SIGNED_OUT: "you have signed out",
+    SessionEnd.BY_ADMIN: "the admin has signed you out",
     SessionEnd.REFUSED: "the identity provider no longer accepts your sign-in",
     SessionEnd.NO_GRANT: "your grant was removed or changed",
     SessionEnd.UNREADABLE: "the cluster's secrets were replaced",
@@ -45,18 +46,22 @@ class SessionGrants:
 
     def choose(self, grant_id: str | None, namespace: str | None) -> Grant:
         """In a namespace, take the highest role."""
+        offered = self.choices
+        namespaces = list(dict.fromkeys(grant.namespace for grant in offered))
         if grant_id is not None:
             chosen = next((grant for grant in self.grants if grant.id == grant_id), None)
             if chosen is None:
-                raise ended(SessionEnd.NO_GRANT)
+                detail = f"{ENDS[SessionEnd.NO_GRANT]}; sign in again, or use another"
+                raise Unauthenticated(detail, ended_by=SessionEnd.NO_GRANT, namespaces=namespaces)
             return chosen
-        offered = self.choices
-        names = ", ".join(dict.fromkeys(grant.namespace for grant in offered))
+        names = ", ".join(namespaces)
         if namespace is None and len(offered) > 1:
             raise invalid("namespace", f"is needed, because you have several grants, in: {names}")
         chosen = next((grant for grant in offered if namespace in {None, grant.namespace}), None)
         if chosen is None:
-            raise Forbidden(f"this sign-in is only for: {names}; after a new grant, sign in again")
+            raise Forbidden(
+                f"this sign-in is only for: {names}; after a new grant, sign in again", namespaces=namespaces
+            )
         return chosen
 
 
@@ -105,7 +110,9 @@ def caller_of(db: Database, session_id: str, grant_id: str) -> Caller | None:
     grant = grants.of_session(db, grant_id, session.provider_id, session.person)
     if grant is None:
         return None
-    return Caller(namespace=grant.namespace, rights=grant.rights, person=session.person, grant_id=grant.id)
+    return Caller(
+        namespace=grant.namespace, rights=grant.rights, person=session.person, grant_id=grant.id, session_id=session.id
+    )
 
 
 def end(db: Database, session: Session, cause: SessionEnd) -> bool:

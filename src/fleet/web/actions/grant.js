@@ -1,4 +1,4 @@
-// Creates, changes and deletes the grants of people and groups.
+// Creates, changes and deletes the grants of people and groups, and signs a person out.
 
 import { may } from "../lib/api.js";
 import { el } from "../lib/dom.js";
@@ -75,6 +75,16 @@ const deleteGrant = (grant) => ({
   done: (answer) => ifWarned("The grant is deleted.", answer),
 });
 
+const signOut = ({ email, subject }) => ({
+  title: `End the sessions of ${email ?? subject}`,
+  confirm: "End sessions",
+  danger: true,
+  fields: [{ name: "with_descendants", label: "Also delete the keys that the person has made", type: FLAG }],
+  preview: () => notice("warn", "All sessions and consoles of the person end at once. The grants stay."),
+  request: (body) => ["POST", `/auth/people/sign-out?with_descendants=${Boolean(body.with_descendants)}`, { subject }],
+  done: (answer) => ifWarned("The sessions have ended.", answer),
+});
+
 export const mayGrant = () => may("POST /auth/grants");
 
 export const createGrantButton = (subject, kind) =>
@@ -85,4 +95,11 @@ export const grantButtons = (grant) =>
     "div.row",
     grant.state !== "inactive" && button("Change", () => openAction(changeGrant(grant)), "plain"),
     button("Delete", () => openAction(deleteGrant(grant)), "plain.danger"),
+  );
+
+export const personButtons = (person) =>
+  el(
+    "div.row",
+    createGrantButton(person.subject, "plain"),
+    button("End sessions", () => openAction(signOut(person)), "plain.danger"),
   );

@@ -40,7 +40,7 @@ async function load(cursor, query) {
     by: query.by,
     object_type: query.type,
     object_id: query.object,
-    message: query.events === "sign-ins" ? "signed in" : query.message,
+    message: query.events === "sign-ins" ? "sign*" : query.message,
     level: query.level,
     ...bound("since", "Newer than", query.since),
     ...bound("until", "Older than", query.until),

@@ -1,6 +1,6 @@
 // The identity provider, the grants of people and groups, and who has signed in.
 
-import { createGrantButton, grantButtons, mayGrant } from "../actions/grant.js";
+import { createGrantButton, grantButtons, mayGrant, personButtons } from "../actions/grant.js";
 import { findProvider, providerButtons } from "../actions/identity-provider.js";
 import { get } from "../lib/api.js";
 import { el } from "../lib/dom.js";
@@ -59,7 +59,7 @@ const peopleTable = (people) =>
     Groups: ({ groups }) => groups.join(", "),
     Holds: ({ grants }) => (grants.length ? grants.map(heldGrant) : "nothing"),
     "Last seen": (person) => when(person.last_seen_at),
-    Action: mayGrant() && (({ subject, isCurrent }) => isCurrent && createGrantButton(subject, "plain")),
+    Action: mayGrant() && ((person) => person.isCurrent && personButtons(person)),
   });
 
 const providerFacts = (provider) =>
@@ -70,7 +70,7 @@ const providerFacts = (provider) =>
     "Redirect address": copyable(provider.redirect_uri),
     Scopes: provider.scopes?.join(", ") ?? "automatic",
     "Groups claim": provider.groups_claim,
-    "Certificate authority": provider.ca_certificate ? "its own" : "those of the control hosts",
+    "Certificate checked with": provider.ca_certificate ? "the CA that you gave" : "the CAs of the control hosts",
   });
 
 export function peopleView() {

@@ -19,7 +19,7 @@ from fleet.names import SYSTEM
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Loss:
-    """What the end of a grant means for one person."""
+    """What the end of a grant, or a sign-out by the admin, means for one person."""
 
     person: Person
     remaining: list[Grant]

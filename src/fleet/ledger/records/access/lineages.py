@@ -12,7 +12,7 @@ from typing import Final, NamedTuple, Self
 from sqlalchemy import Connection
 
 from fleet.ledger.db.statements import Sql, to_json
-from fleet.ledger.records.access import grants, namespaces
+from fleet.ledger.records.access import grants, namespaces, sessions
 from fleet.model.access.maker import Maker, UsedGrant
 from fleet.model.access.person import Person
 from fleet.model.errors import Conflict, Unauthenticated
@@ -76,6 +76,9 @@ def of_new_secret(conn: Connection, maker: Maker | None, by: str, *, key_id: str
         grant = grants.lock(conn, maker.grant_id)
         if grant is None or not grant.applies_to(maker.person):
             raise Unauthenticated(f"the grant of {maker.person.name} has just been removed or changed")
+        session = maker.session_id and sessions.get(conn, maker.session_id)
+        if session and session.end is not None:
+            raise Unauthenticated(f"the session of {maker.person.name} has just ended")
         return Lineage(by, (person_id(maker.person),))
     used = USED_SECRET.first(conn, **maker._asdict())
     if used is None:

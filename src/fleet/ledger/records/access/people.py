@@ -10,7 +10,7 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql, from_row, to_json
 from fleet.ledger.records.access import grants
-from fleet.model.access.grant import Grant
+from fleet.model.access.grant import Grant, Holder, HolderKind, folded_email
 from fleet.model.access.person import Person
 
 STRANGERS_MAX: Final = 1000
@@ -65,6 +65,14 @@ def meant_by(conn: Connection, grant: Grant) -> list[Person]:
     else:
         rows = ADMITTED.all(conn, issuer=grant.issuer)
     return [person for person in map(_person_of, rows) if grant.names(person) or grant.awaits(person)]
+
+
+def named(conn: Connection, issuer: str, holder: Holder) -> list[Person]:
+    """Return who has the subject, or has had a grant and the address. An address can move between people."""
+    if holder.kind is HolderKind.SUBJECT:
+        return [_person_of(row) for row in GET.all(conn, subject=holder.name, issuer=issuer)]
+    admitted = map(_person_of, ADMITTED.all(conn, issuer=issuer))
+    return [person for person in admitted if person.email and folded_email(person.email) == holder.name]
 
 
 def _person_of(row: Mapping[str, Any]) -> Person:

@@ -36,6 +36,7 @@ _SELECT: Final = f"""
 """
 GET: Final = FreshSelect(f"{_SELECT} AND id = :id")
 WITH_SECRET: Final = FreshSelect(f"{_SELECT} AND secret_digest = :secret_digest")
+OPEN_ONES: Final = FreshSelect(f"{_SELECT} AND expires_at > {{now}} AND ended_by IS NULL")
 SPEND_STATE: Final = Sql("""
     INSERT {ignore} INTO sessions (id, provider_id, client, created_at, expires_at, confirmed_at)
     VALUES (:id, :provider_id, :client, {now}, {now} + :flow_us, {now})
@@ -84,6 +85,12 @@ def get(source: Source, session_id: str) -> Session | None:
 
 def with_secret(source: Source, secret_digest: str) -> Session | None:
     return _session_of(WITH_SECRET.first(source, secret_digest=secret_digest))
+
+
+def of_person(source: Source, person: Person) -> list[Session]:
+    """This reads all open sessions. Only the admin asks, and rarely."""
+    found = filter(None, map(_session_of, OPEN_ONES.all(source)))
+    return [one for one in found if (one.person.issuer, one.person.subject) == (person.issuer, person.subject)]
 
 
 def spend_state(db: Database, session_id: str, provider_id: str, client: SessionClient) -> bool:
