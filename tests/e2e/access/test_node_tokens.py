@@ -38,6 +38,8 @@ ALLOWED = {
     ("HEAD", "/images/files/{sha256}"),
 }
 NEEDS_NO_TOKEN = {"/auth", "/healthz", "/readyz", "/metrics", "/", "/app.js", "/style.css", "/icon.svg"}
+NEEDS_NO_TOKEN |= {"/auth/sign-in", "/auth/sign-in/begin", "/auth/sign-in/finish"}
+NEEDS_NO_TOKEN |= {"/auth/session", "/auth/session/token", "/auth/logout"}
 
 
 @dataclass

@@ -29,6 +29,7 @@ SMALL = {"cpus": 1, "memory_mb": 64, "disk_gb": 1}
 # These two patterns say what is expected without looking at the permissions of the routes.
 WITHHELD = re.compile(r"/console|/screenshot|/definition|/snapshots/.*/(disk|files)|/images/files/|/snapshot/variables")
 ONLY_COMPUTES = re.compile(r"POST (/sf)?/auth|POST /placements/explain|POST /admin/ledger/verify")
+OF_SESSIONS = re.compile(r"/auth/(sign-in|session|logout)")  # open to anyone; a sign-out would end the reader's token
 QUERIES = {"/placements/capacity": "?cpus=1&memory_mb=64"}
 DRY_RUNS = [
     ("POST", "/instances/batch", {"instance": SMALL, "count": 2}),
@@ -141,6 +142,8 @@ def test_every_route_is_refused_or_changes_and_reveals_nothing(site: KeyHolders,
     assert any(SECRET in line for line in before)
 
     for route in site.routes(APIRoute):
+        if OF_SESSIONS.match(route.path):
+            continue
         for method, path in product(route.methods, site.paths(route.path)):
             name = f"{method} {route.path}"
             answer = reader.call(method, path)

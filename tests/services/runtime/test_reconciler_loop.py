@@ -287,6 +287,8 @@ def test_first_turn_stores_what_the_views_read(
         Subject.POWER_DEVICES,
         Subject.RECOVERY_BASIS,
         Subject.NOTIFIED,
+        Subject.PROVIDER_DISCOVERY,
+        Subject.PROVIDER_TOKENS,
     }
     assert {subject for subject in Subject if summaries.get(db, subject) is None} == stored_elsewhere
 
@@ -322,7 +324,8 @@ def test_event_backlog_is_deleted_within_one_minute(
     monkeypatch.setattr(retention, "BATCHES_MAX", 1)
     for _ in range(7):
         db.unit(lambda conn: events.record(conn, "instance", "old", "happened", {}, by=FLEET))
-    db.unit(lambda conn: Sql("UPDATE events SET at = 1 WHERE object_id = 'old'").run(conn).rowcount)
+    backdate = Sql("UPDATE events SET at = at - :age_us WHERE object_id = 'old'")
+    db.unit(lambda conn: backdate.run(conn, age_us=100 * 86_400 * 1_000_000).rowcount)
     clock = Clock()
     reconciler = candidate(db, client, "one", clock)
 

@@ -17,11 +17,11 @@ RAW_BODIES = {
     ("PUT", "/snapshot-imports/{uuid}/variables"),
     ("POST", "/nodes/{name}/calls/{call_name}"),
 }
-FOR_CONTROL_HOSTS = {"send_copy", "wake_mirror"}  # they refuse the admin's token before they look at the body
+FOR_HOSTS = {"send_copy", "wake_mirror", "read_back"}  # they refuse the admin's token before they look at the body
 WITHOUT_BODY = [
     (method, re.sub(r"{\w+}", UUID, route.path))
     for route in application("test").routes
-    if isinstance(route, APIRoute) and route.body_field is None and route.name not in FOR_CONTROL_HOSTS
+    if isinstance(route, APIRoute) and route.body_field is None and route.name not in FOR_HOSTS
     for method in route.methods
     if (method, route.path) not in RAW_BODIES
 ]

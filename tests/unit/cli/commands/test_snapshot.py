@@ -14,7 +14,8 @@ from tests.support.api.ended_work import UUID, ended_work
 def test_imported_disk_has_no_pool(imported: bool, shown: str, capsys) -> None:
     disk = {"size_gb": 1, "pool": "default", "size_bytes": 512, "sha256": "ab"}
     disks = [disk | {"name": "root"}, disk | {"name": "data"}]
-    snapshot = {"imported": imported, "disks": disks, "left_out": [], "damaged_files": [], "freeze_problem": None}
+    snapshot = {"imported": imported, "disks": disks, "left_out": [], "damaged_files": []}
+    snapshot |= {"freeze_problem": None, "expires_at": None}
 
     _show(SimpleNamespace(output=Output(OutputFormat.HUMAN)), snapshot)
 

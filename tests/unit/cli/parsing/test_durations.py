@@ -58,7 +58,8 @@ def test_all_duration_flags_share_one_syntax() -> None:
     assert {words.rpartition(" ")[2] for words in found} == lengths
     for words, option in found.items():
         read = option.type_descriptor.parameter_info.parser
-        assert (option.metavar, read("1d12h"), read("60")) == ("DURATION", 129_600, 60), words
+        assert option.metavar in {"DURATION", "AGE|DATE"}, words
+        assert (read("1d12h"), read("60")) == (129_600, 60), words
         with pytest.raises(typer.BadParameter, match="'soon' is not a duration; write for example 30d"):
             read("soon")
 

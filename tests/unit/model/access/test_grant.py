@@ -13,7 +13,7 @@ def grant_of(text, number):
         issuer="https://login.example.org",
         holder=Holder(HolderKind.GROUP, f"group-{number}"),
         namespace=namespace,
-        rights=Rights.parse(role, "".join(tag)),
+        rights=Rights.parse(role, "".join(tag) or None),
         subject=None,
         state=GrantState.ACTIVE,
         created_at_us=number,
