@@ -22,7 +22,7 @@ _FIELDS: Final = (
     *("vcpus", "memory_mb", "rss_kb", "free_page_reporting"),
     *("disk_gb", "disk_occupied_mb", "pool", "data_disks", "detached_disks", "disk_ids", "image_sha256"),
     *("gpu_uuids", "pci_addresses", "hardware", "allowed_cpus", "present_hardware"),
-    *("request", "revision", "protected", "protected_by", "user_data_sha256"),
+    *("request", "revision", "protected", "user_data_sha256"),
 )
 # stored(0.5.0): its files spread the fields of a domain over these sections, by uuid.
 _OLD_SECTIONS: Final = ("details", "records", "hardware", "disks", "identities", "root_pools", "devices")
@@ -117,6 +117,8 @@ def write_state(path: Path, state: SimulatedState) -> None:
     with_process = {uuid for uuid, domain in state.domains.items() if domain.state.holds_capacity}
     content["rescues"] = sorted(state.rescues & with_process)
     content["discs"] = {uuid: names for uuid, names in state.cdroms.items() if uuid in state.domains}
+    # Apart from the domains, because the previous release refuses an unknown field there after a rollback.
+    content["protectors"] = {uuid: domain.protected_by for uuid, domain in state.domains.items() if domain.protected}
     temporary = Path(f"{path}.next")
     temporary.write_bytes(json.dumps(content, default=asdict).encode())
     temporary.replace(path)
@@ -132,6 +134,8 @@ def read_state(path: Path) -> SimulatedState:
                 for section in _OLD_SECTIONS:
                     additions = dict(content.get(section, {}))
                     entries = [entry | additions.get(entry["uuid"], {}) for entry in entries]
+                protectors = dict(content.get("protectors", {}))
+                entries = [entry | {"protected_by": protectors.get(entry["uuid"])} for entry in entries]
                 domains = {entry["uuid"]: Domain.from_json(entry) for entry in entries}
                 state = SimulatedState(domains, dict(content["calls"]), set(content.get("own_disks", ())))
                 state.rescues.update(content.get("rescues", ()))
