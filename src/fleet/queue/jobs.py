@@ -6,7 +6,7 @@ wake-ups.
 
 import os
 import re
-from collections import defaultdict, deque
+from collections import deque
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -14,14 +14,13 @@ from typing import Any, Final
 
 import redis
 from rq import Queue
-from rq.job import Job
-from rq.queue import EnqueueData
+from rq.job import Job, JobStatus
+from rq.serializers import JSONSerializer
 
 from fleet.queue.connection import queue_errors
 from fleet.telemetry import get_logger
 
 WAKE_SECONDS: Final = 60  # then the job expires, and the sweeper queues a new one
-REDIS_VERSION_MIN: Final = (7, 0, 0)  # docs/reference/versions.md
 NOTICE: Final = "00000000-0000-0000-0000-000000000000"
 """In place of an operation's uuid, this tells a worker to report now."""
 _JOB_ID: Final = re.compile(r"\d+-([0-9a-f-]{36})-(?:0|[1-9]\d*)")
@@ -60,15 +59,15 @@ class WakeUps:
 
     def put(self, *wake_ups: WakeUp) -> None:
         """Queue the wake-ups in one round trip, however many nodes they are for."""
-        jobs_by_node: defaultdict[int, list[EnqueueData]] = defaultdict(list)
-        for wake_up in dict.fromkeys(wake_ups):  # RQ refuses a batch that has an id twice
-            job = Queue.prepare_data(carry_out, args=[wake_up.operation_uuid], job_id=wake_up.job_id, ttl=WAKE_SECONDS)
-            jobs_by_node[wake_up.node_id].append(job)
+        if not wake_ups:
+            return
         with queue_errors(), self.client.pipeline(transaction=False) as pipeline:
-            for node_id, jobs in jobs_by_node.items():
-                queue = Queue(queue_name(node_id), connection=self.client, serializer="json")
-                queue.redis_server_version = REDIS_VERSION_MIN  # else RQ asks with INFO, which an account may lack
-                queue.enqueue_many(jobs, pipeline=pipeline)
+            pipeline.sadd(Queue.redis_queues_keys, *{queue_key(wake_up.node_id) for wake_up in wake_ups})
+            for wake_up in dict.fromkeys(wake_ups):
+                job = self._job(wake_up)
+                job.save(pipeline)
+                pipeline.expire(job.key, WAKE_SECONDS)
+                pipeline.rpush(queue_key(wake_up.node_id), job.id)
             _execute(pipeline)
 
     def put_missing(self, wake_ups: Sequence[WakeUp]) -> int:
@@ -82,6 +81,22 @@ class WakeUps:
         missing = [wake_up for wake_up, exists, position in found if not exists or position is None]
         self.put(*missing)
         return len(missing)
+
+    def _job(self, wake_up: WakeUp) -> Job:
+        """The job that `Queue.enqueue_many` would store. That takes seven commands for each, and twice the time."""
+        job = Job.create(
+            carry_out,
+            args=[wake_up.operation_uuid],
+            connection=self.client,
+            id=wake_up.job_id,
+            origin=queue_name(wake_up.node_id),
+            status=JobStatus.QUEUED,
+            timeout=Queue.DEFAULT_TIMEOUT,
+            ttl=WAKE_SECONDS,
+            serializer=JSONSerializer(),
+        )
+        job.enqueued_at = job.created_at
+        return job
 
 
 def _execute(pipeline: redis.client.Pipeline) -> list[Any]:

@@ -69,6 +69,22 @@ def test_put_writes_only_queues_and_jobs_that_expire(client: fakeredis.FakeStric
     assert 0 < client.ttl(job_key) <= WAKE_SECONDS
 
 
+def test_job_is_the_one_that_rq_would_queue(client: fakeredis.FakeStrictRedis) -> None:
+    wake_up = WakeUp(an_operation(), 7)
+
+    def stored() -> dict[bytes, object]:
+        fields = client.hgetall(Job.key_for(wake_up.job_id))
+        return {name: bool(value) if name.endswith(b"_at") else value for name, value in fields.items()}
+
+    queue = Queue(queue_name(7), connection=client, serializer="json")
+    queue.enqueue(carry_out, wake_up.operation_uuid, job_id=wake_up.job_id, ttl=WAKE_SECONDS)
+    of_rq = stored()
+    client.flushall()
+    WakeUps(client).put(wake_up)
+
+    assert stored() == of_rq
+
+
 def test_batch_with_a_wake_up_twice_queues_it_once(client: fakeredis.FakeStrictRedis) -> None:
     twice = WakeUp(an_operation(), 7)
     once = WakeUp(an_operation(), 7)
