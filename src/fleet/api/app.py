@@ -79,6 +79,7 @@ from fleet.api.shakenfist import entry as shakenfist
 from fleet.api.shakenfist.errors import ShakenFistErrors
 from fleet.api.tenant_view import TenantView
 from fleet.api.throttles import AttachedConsoles, ConsoleThreads, CpuThrottle, OpeningPace, ScreenRequests
+from fleet.api.token_checks import TokenChecks
 from fleet.ledger.db.database import Database
 from fleet.model.errors import FleetError
 from fleet.queue.pace import ScreenRates
@@ -159,6 +160,7 @@ def create_app(
     app = application(context.version)
     app.state.context = context = replace(context, decided=observe_decision)
     app.state.authenticator = authenticator
+    app.state.token_checks = TokenChecks()
     app.state.node_database = node_database or context.database
     app.state.node_authenticator = replace(authenticator, database=app.state.node_database)
     app.state.lane_threads = LaneThreads()

@@ -99,7 +99,7 @@ async def authenticate(request: HTTPConnection, token: str | None) -> Caller:
     auth: Authenticator = request.app.state.authenticator
     caller = auth.cached(token)
     if caller is None:
-        caller = await run_sync(auth.verify, token, client_address(request))
+        caller = await request.app.state.token_checks.verify(auth, token, client_address(request))
     await authorize(request, caller)
     request.scope["caller"] = caller  # for TenantView
     return caller

@@ -16,7 +16,6 @@ import asyncio
 import time
 from collections import Counter
 from collections.abc import Callable
-from functools import lru_cache
 from typing import Final, NamedTuple
 
 from anyio import move_on_after
@@ -29,7 +28,7 @@ from fleet.api.problems import problem
 from fleet.api.throttles import LimitPerKey
 from fleet.model.access.permissions import Permission
 from fleet.names import SYSTEM
-from fleet.services.access.authentication import NODE_TOKEN_PREFIX, signed_claims
+from fleet.services.access.authentication import NODE_TOKEN_PREFIX, cached_claims
 from fleet.telemetry import get_logger
 
 PLACES: Final = 192
@@ -54,7 +53,7 @@ WAIT_SECONDS_MAX: Final = 20.0
 """Then a request is refused after all: its client would not wait for the answer much longer."""
 POLL_SECONDS: Final = 0.005
 LOG_EVERY_SECONDS: Final = 60
-TOKENS_CACHED_MAX: Final = 4096
+LIMITED_KEPT_MAX: Final = 4096
 ANONYMOUS: Final = "(no token)"
 SYSTEM_LIMITED: Final = f"{SYSTEM} (not the admin)"
 """Operators and holders of a tag in `system` pay apart, so that they cannot take the admin's places."""
@@ -79,7 +78,6 @@ class OverloadGuard:
     def __init__(self, app: ASGIApp, is_behind: Callable[[], bool]) -> None:
         self._app = app
         self._is_behind = is_behind
-        self._claims_of = lru_cache(TOKENS_CACHED_MAX)(signed_claims)
         self._held: Counter[str] = Counter()  # by namespace
         self._held_by_address: Counter[str] = Counter()  # of requests without a valid token
         self._limited: set[tuple[object, ...]] = set()  # the keys and grants that pay as `SYSTEM_LIMITED`
@@ -138,7 +136,7 @@ class OverloadGuard:
         if token.startswith(NODE_TOKEN_PREFIX) and scope["path"].startswith(_PATHS_OF_NODES):
             return None
         authenticator = scope["app"].state.authenticator
-        claims = self._claims_of(token, authenticator.secret) if len(token) <= TOKEN_CHARACTERS_MAX else None
+        claims = cached_claims(token, authenticator.secret) if len(token) <= TOKEN_CHARACTERS_MAX else None
         if claims is None or claims["exp"] <= authenticator.last_time:
             return ANONYMOUS
         if claims["ns"] != SYSTEM:
@@ -147,7 +145,7 @@ class OverloadGuard:
         holder = (claims.get("key"), claims.get("made"), claims.get("grant"))
         caller = authenticator.cached(token)
         if caller is not None and not caller.may(Permission.EXCEED_LIMITS):
-            if len(self._limited) >= TOKENS_CACHED_MAX:
+            if len(self._limited) >= LIMITED_KEPT_MAX:
                 self._limited.clear()
             self._limited.add(holder)
         return SYSTEM_LIMITED if holder in self._limited else SYSTEM

@@ -179,6 +179,10 @@ class WideSelect(Sql):
         return [self.decode(*row) for row in rows]
 
 
+class FreshWideSelect(WideSelect, FreshSelect):
+    """A `WideSelect` that grants a right."""
+
+
 class StatementResult(NamedTuple):
     matched: int
     rows: Sequence[Sequence[Any]]  # of a SELECT

@@ -17,6 +17,7 @@ import secrets
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import jwt
@@ -53,6 +54,7 @@ CACHE_SECONDS: Final = 1.0
 REVOCATION_SECONDS: Final = 1.1  # exceeds CACHE_SECONDS by more than the clocks of two hosts drift in that time
 CLOCK_REFRESH_SECONDS: Final = 60.0
 TOKENS_CACHED_MAX: Final = 10_000
+CLAIMS_CACHED_MAX: Final = 4096
 KEY_CHARACTERS_MAX: Final = 255
 BARE_CHARACTERS_MIN: Final = 16
 BARE_SECRET_RULE: Final = f"{BARE_CHARACTERS_MIN}-{KEY_CHARACTERS_MAX} printable characters without a dot"
@@ -131,6 +133,10 @@ def signed_claims(token: str, secret: str) -> Mapping[str, Any] | None:
         return None
     required = _PERSON_CLAIMS if "sid" in claims else _KEY_CLAIMS
     return claims if all(type(claims.get(name)) is kind for name, kind in required.items()) else None
+
+
+cached_claims: Final = lru_cache(CLAIMS_CACHED_MAX)(signed_claims)
+"""For a token whose length is limited."""
 
 
 def _token_id(claims: Mapping[str, Any]) -> str:
@@ -302,7 +308,7 @@ class Authenticator:
         return Caller(namespace="", node=node, node_id=owner.node_id, node_release=owner.release)
 
     def _verify_signed(self, token: str) -> Caller | None:
-        claims = signed_claims(token, self.secret)
+        claims = cached_claims(token, self.secret)
         if claims is None:
             return None
         read_at = self.elapsed()  # before the database read: see the module docstring

@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.db.statements import FreshSelect, Sql
+from fleet.ledger.db.statements import FreshWideSelect, Record, Sql
 from fleet.ledger.records import events
 from fleet.ledger.records.access import descendants, lineages, revocations
 from fleet.ledger.records.access.lineages import Lineage
@@ -40,12 +40,17 @@ _SELECT = """
 PAGE = Sql(f"{_SELECT} WHERE namespace = :namespace AND name > :after ORDER BY name LIMIT :limit")
 GET = Sql(f"{_SELECT} WHERE {_NAMED}")
 LOCK = Sql(f"{_SELECT} WHERE {_NAMED} {{for_update}}")
+_OF_SECRETS = """
+    k.name, k.key_hash, k.selector, k.role, k.tag, k.suspended, k.created_at, k.expires_at,
+    k.former_hash, k.former_created_at, k.former_ends_at, {now} AS now
+"""
 _VALID = """
-    SELECT k.*, {now} AS now FROM namespace_keys k JOIN namespaces n ON n.name = k.namespace
+    FROM namespace_keys k JOIN namespaces n ON n.name = k.namespace
     WHERE k.namespace = :namespace AND n.deleted_at IS NULL AND (k.expires_at IS NULL OR k.expires_at > {now})
 """
-CREDENTIALS = FreshSelect(f"{_VALID} AND (k.name = :name OR k.name LIKE :pattern) ORDER BY k.name LIMIT 16")
-WITH_HASH = FreshSelect(f"{_VALID} AND :key_hash IN (k.key_hash, k.former_hash) ORDER BY k.name LIMIT 16")
+_FIRST = "ORDER BY k.name LIMIT 16"
+CREDENTIALS = FreshWideSelect(_OF_SECRETS, f"{_VALID} AND (k.name = :name OR k.name LIKE :pattern) {_FIRST}")
+WITH_HASH = FreshWideSelect(_OF_SECRETS, f"{_VALID} AND :key_hash IN (k.key_hash, k.former_hash) {_FIRST}")
 LONG_EXPIRED = Sql("""
     SELECT namespace, name FROM namespace_keys WHERE expires_at < {now} - :age_us ORDER BY expires_at LIMIT :batch
 """)
@@ -297,37 +302,35 @@ def forget_expired_keys(conn: Connection, binds: dict[str, Any]) -> int:
 
 def credentials(db: Database, namespace: str, name: str, *, pattern: str = "") -> list[Credential]:
     """Return the valid secrets of the key `name` and of the keys whose names are LIKE `pattern`."""
-    with db.read() as conn:
-        rows = CREDENTIALS.run(conn, namespace=namespace, name=name, pattern=pattern).all()
+    rows = CREDENTIALS.all(db, namespace=namespace, name=name, pattern=pattern)
     return [credential for row in rows for credential in _credentials_of(row)]
 
 
 def credential_with_hash(db: Database, namespace: str, key_hash: str) -> Credential | None:
-    with db.read() as conn:
-        rows = WITH_HASH.run(conn, namespace=namespace, key_hash=key_hash).all()
+    rows = WITH_HASH.all(db, namespace=namespace, key_hash=key_hash)
     valid = (credential for row in rows for credential in _credentials_of(row))
     return next((credential for credential in valid if credential.key_hash == key_hash), None)
 
 
-def _credentials_of(row: Any) -> list[Credential]:
+def _credentials_of(row: Record) -> list[Credential]:
     current = Credential(
-        name=row.name,
-        key_hash=row.key_hash,
-        created_at_us=row.created_at,
-        expires_at_us=row.expires_at,
-        left_us=None if row.expires_at is None else row.expires_at - row.now,
-        selector=row.selector,
+        name=row["name"],
+        key_hash=row["key_hash"],
+        created_at_us=row["created_at"],
+        expires_at_us=row["expires_at"],
+        left_us=None if row["expires_at"] is None else row["expires_at"] - row["now"],
+        selector=row["selector"],
         former=False,
-        rights=Rights.parse(row.role, row.tag),
-        suspended=bool(row.suspended),
+        rights=Rights.parse(row["role"], row["tag"]),
+        suspended=bool(row["suspended"]),
     )
-    if row.former_ends_at is None or row.former_ends_at <= row.now:
+    if row["former_ends_at"] is None or row["former_ends_at"] <= row["now"]:
         return [current]
     former = current._replace(
-        key_hash=row.former_hash,
-        created_at_us=row.former_created_at,
-        expires_at_us=row.former_ends_at,
-        left_us=row.former_ends_at - row.now,
+        key_hash=row["former_hash"],
+        created_at_us=row["former_created_at"],
+        expires_at_us=row["former_ends_at"],
+        left_us=row["former_ends_at"] - row["now"],
         former=True,
     )
     return [current, former]
