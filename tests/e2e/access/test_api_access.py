@@ -192,7 +192,7 @@ def test_permissions_omit_exactly_the_forbidden_routes(two: Two, admin: As) -> N
     everything, own = (caller.get("/auth/permissions").json() for caller in (admin, two.owner))
 
     assert (everything["admin"], own["admin"]) == (True, False)
-    for route in everything["routes"]:
+    for route in sorted(set(everything["routes"]) - {"POST /auth/logout"}):  # which would end the token
         method, path = re.sub(r"\{\w+\}", "absent", route).split()
         assert (two.owner.call(method, path).status_code != 403) == (route in own["routes"]), route
 
