@@ -16,7 +16,7 @@ window.realFetch = fetch;
 window.fetch = async (...call) => {
   const answer = await realFetch(...call);
   const text = (await answer.text()).replace(answer.headers.get("Fleet-Release"), "9.0.0+r0900");
-  return new Response(text, { status: answer.status, headers: { "Fleet-Release": "9.0.0+r0900" } });
+  return new Response(text || null, { status: answer.status, headers: { "Fleet-Release": "9.0.0+r0900" } });
 };
 """
 

@@ -197,7 +197,7 @@ def test_paths_count_only_on_the_host_of_the_guest(node, halting, monkeypatch):
     monkeypatch.setattr(adopted, "boot_id", lambda: "of another host")
     described = read_guest(guest.xml)
 
-    (disk,) = adopted.AdoptedGuest.described_by(node.caller, described, "system").with_own_disks(described, ()).disks
+    (disk,) = adopted.AdoptedGuest.described_by(node.caller, described).with_own_disks(described, ()).disks
 
     assert isinstance(disk.data, Unavailable)
     assert f"it is on node {NODE}" in disk.data.problem
