@@ -160,7 +160,8 @@ def test_every_route_is_refused_or_changes_and_reveals_nothing(site: KeyHolders,
                 assert answer.status_code == 403, name
                 assert method == "HEAD" or f"{namespace}/everywhere is read-only" in answer.text, name
             elif namespace == "system" and method == "GET" and ABSENT not in path:
-                assert answer.status_code == 200, (name, answer.text)
+                is_unset = route.path == "/auth/identity-provider"
+                assert answer.status_code == (404 if is_unset else 200), (name, answer.text)
             if route.include_in_schema:
                 assert (name in permitted) == (answer.status_code != 403), name
 

@@ -17,7 +17,8 @@ RAW_BODIES = {
     ("PUT", "/snapshot-imports/{uuid}/variables"),
     ("POST", "/nodes/{name}/calls/{call_name}"),
 }
-FOR_HOSTS = {"send_copy", "wake_mirror", "read_back"}  # they refuse the admin's token before they look at the body
+# They refuse the admin's token before they look at the body.
+FOR_HOSTS = {"send_copy", "wake_mirror", "read_back", "download_variables", "download_range"}
 WITHOUT_BODY = [
     (method, re.sub(r"{\w+}", UUID, route.path))
     for route in application("test").routes
