@@ -7,8 +7,7 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.records import reached
 from fleet.ledger.records.snapshots.disk_snapshots import IS_GOOD
-from fleet.ledger.records.snapshots.snapshot_exceptions import EXCEPTION
-from fleet.ledger.records.snapshots.snapshot_policies import COVER, IS_EXTERNAL, JOIN_MINIMUM, JOIN_POLICY
+from fleet.ledger.records.snapshots.snapshot_policies import COVER, FALLS_SHORT, IS_EXTERNAL, JOIN_MINIMUM, JOIN_POLICY
 from fleet.ledger.records.snapshots.snapshot_schedules import HAS_DISKS, IS_LATE
 from fleet.model.access.reach import Reach
 from fleet.model.snapshots.snapshot_coverage import RECENT_DAYS, Cover, Coverage, PolicyException
@@ -16,8 +15,13 @@ from fleet.model.snapshots.snapshot_coverage import RECENT_DAYS, Cover, Coverage
 # Part of statements about an instance `i`. A snapshot that is older than this time is no backup.
 RECENT_SINCE = f"""({{now}} - {RECENT_DAYS * 86_400_000_000}
     - COALESCE((SELECT r.every_us FROM snapshot_schedules r WHERE r.instance_uuid = i.uuid), 0))"""
+_EXCEPTION = f"""CASE
+    WHEN own.exception = '{PolicyException.UNDECIDED}' AND {COVER} = '{Cover.NAMESPACE_POLICY}' THEN own.exception
+    WHEN {FALLS_SHORT} THEN
+        CASE WHEN i.is_backup_waived THEN '{PolicyException.ACCEPTED}' ELSE '{PolicyException.UNDECIDED}' END
+    WHEN own.exception IS NOT NULL AND {COVER} = '{Cover.NAMESPACE_POLICY}' THEN own.exception END"""
 _GUESTS = f"""
-    SELECT i.uuid, i.name, i.namespace, {COVER} AS cover, {EXCEPTION} AS exception,
+    SELECT i.uuid, i.name, i.namespace, {COVER} AS cover, {_EXCEPTION} AS exception,
         EXISTS (SELECT 1 FROM snapshot_schedules s WHERE s.instance_uuid = i.uuid AND {IS_LATE}) AS is_late,
         (SELECT s.created_at FROM disk_snapshots s WHERE s.instance_uuid = i.uuid AND {IS_GOOD}
             ORDER BY s.created_at DESC LIMIT 1) AS saved_at,

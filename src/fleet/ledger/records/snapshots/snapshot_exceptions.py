@@ -14,21 +14,15 @@ from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import Sql
 from fleet.ledger.records import events, instances
 from fleet.ledger.records.snapshots import snapshot_policies, unsaved_guests
-from fleet.ledger.records.snapshots.snapshot_policies import COVER, FALLS_SHORT, JOIN_MINIMUM, JOIN_POLICY
+from fleet.ledger.records.snapshots.snapshot_policies import FALLS_SHORT, JOIN_MINIMUM, JOIN_POLICY
 from fleet.model.access.actor import Actor
-from fleet.model.snapshots.snapshot_coverage import Cover, PolicyException
+from fleet.model.snapshots.snapshot_coverage import PolicyException
 from fleet.model.snapshots.snapshot_minimum import GuestChoices
 from fleet.model.snapshots.snapshot_policy import CLUSTER
 from fleet.names import SYSTEM
 
 ACCEPTED: Final = "snapshot exception accepted"
 
-# Part of statements about an instance `i`, with `JOIN_POLICY` and `JOIN_MINIMUM`.
-EXCEPTION: Final = f"""CASE
-    WHEN own.exception = '{PolicyException.UNDECIDED}' AND {COVER} = '{Cover.NAMESPACE_POLICY}' THEN own.exception
-    WHEN {FALLS_SHORT} THEN
-        CASE WHEN i.is_backup_waived THEN '{PolicyException.ACCEPTED}' ELSE '{PolicyException.UNDECIDED}' END
-    WHEN own.exception IS NOT NULL AND {COVER} = '{Cover.NAMESPACE_POLICY}' THEN own.exception END"""
 GUESTS = Sql(f"""
     SELECT i.uuid, i.name, i.namespace, i.is_backup_waived AS is_accepted FROM instances i {JOIN_POLICY} {JOIN_MINIMUM}
     WHERE i.state NOT IN ('deleting', 'deleted') [AND i.namespace = :namespace] [AND i.uuid = :uuid] AND {FALLS_SHORT}
