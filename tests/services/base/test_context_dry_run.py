@@ -72,6 +72,8 @@ class Twice:
         marks = store_of(site).folder / "hosts"  # with these, a control host checks that it sees the shared store
         paths = (path for path in site.folder.rglob("*") if path.is_file() and path.parent != marks)
         files = {path: path.stat().st_mtime_ns for path in paths}
+        for key in site.client.scan_iter():
+            site.client.persist(key)  # on a slow machine, a wake-up would expire during the walk
         queues = {key: site.client.dump(key) for key in site.client.scan_iter()}
         return {**tables, **files, **queues, "woken": len(self.woken)}
 
