@@ -9,7 +9,7 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import FreshSelect, Sql
 from fleet.ledger.records import events
-from fleet.ledger.records.access import lineages, revocations
+from fleet.ledger.records.access import access_lock, lineages, revocations
 from fleet.ledger.records.requests import idempotency
 from fleet.ledger.records.requests.idempotency import Keyed
 from fleet.model.access.actor import Actor
@@ -56,7 +56,7 @@ def store(
     def work(conn: Connection) -> NodeTokenView | None:
         if (node := LOCK.first(conn, name=name)) is None:
             return None
-        lineages.lock(conn)
+        access_lock.take(conn)
         SET.run(conn, id=node["id"], token_hash=token_hash, lineage=lineages.of_new_secret(conn, maker, by).stored)
         if node["token_digest"] != token_hash:
             revocations.add_token(conn, node["token_digest"])

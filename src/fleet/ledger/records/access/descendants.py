@@ -1,6 +1,6 @@
 """The keys, node tokens and grants that a key or a person has made, also through other keys.
 
-Each function needs `lineages.lock` in its transaction, so that no secret is made between finding and deleting.
+Each function needs `access_lock.take` in its transaction, so that no secret is made between finding and deleting.
 """
 
 from collections.abc import Sequence

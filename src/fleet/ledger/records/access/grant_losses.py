@@ -7,7 +7,7 @@ from typing import NamedTuple
 from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
-from fleet.ledger.records.access import descendants, grants, lineages, people
+from fleet.ledger.records.access import access_lock, descendants, grants, lineages, people
 from fleet.model.access.actor import Actor
 from fleet.model.access.descendants import Descendants
 from fleet.model.access.grant import Grant
@@ -35,7 +35,7 @@ def delete(db: Database, grant_id: str, *, with_descendants: bool, by: Actor) ->
     """Return None if the grant does not exist."""
 
     def work(conn: Connection) -> Deleted | None:
-        lineages.lock(conn)
+        access_lock.take(conn)
         grant = grants.lock(conn, grant_id)
         if grant is None:
             return None

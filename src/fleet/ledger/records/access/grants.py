@@ -9,7 +9,7 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import FreshSelect, Source, Sql, from_row
 from fleet.ledger.records import events
-from fleet.ledger.records.access import lineages, providers, revocations
+from fleet.ledger.records.access import access_lock, providers, revocations
 from fleet.ledger.records.access.revocations import Kind, Revocation
 from fleet.model.access.actor import Actor
 from fleet.model.access.grant import Grant, GrantState, Holder, HolderKind, folded_email
@@ -89,7 +89,7 @@ def create(db: Database, namespace: str, holder: Holder, rights: Rights, *, by: 
     """Return the holder's grant in the namespace, and the one before. They are equal if nothing has changed."""
 
     def work(conn: Connection) -> tuple[Grant, Grant | None]:
-        if not lineages.lock(conn, namespace):
+        if not access_lock.take(conn, namespace):
             raise NoSuch("namespace")
         provider = providers.lock(conn)
         if provider is None:

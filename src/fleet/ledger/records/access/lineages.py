@@ -12,11 +12,10 @@ from typing import Final, NamedTuple, Self
 from sqlalchemy import Connection
 
 from fleet.ledger.db.statements import Sql, to_json
-from fleet.ledger.records.access import grants, namespaces, sessions
+from fleet.ledger.records.access import grants, sessions
 from fleet.model.access.maker import Maker, UsedGrant
 from fleet.model.access.person import Person
 from fleet.model.errors import Conflict, Unauthenticated
-from fleet.names import SYSTEM
 
 ANCESTORS_MAX: Final = 100
 _KEY_PREFIX: Final = "key:"
@@ -56,17 +55,8 @@ def person_id(person: Person) -> str:
     return "person:" + hashlib.sha256(identity.encode()).hexdigest()[:32]
 
 
-def lock(conn: Connection, namespace: str = SYSTEM) -> bool:
-    """Lock the namespace, and return whether it exists.
-
-    A chain can cross namespaces, so the row of `system` serializes all that makes a secret or takes a maker away.
-    """
-    exists = {name: namespaces.TOUCH.run(conn, name=name).rowcount for name in sorted({namespace, SYSTEM})}
-    return bool(exists[namespace])
-
-
 def of_new_secret(conn: Connection, maker: Maker | None, by: str, *, key_id: str | None = None) -> Lineage:
-    """Return the lineage of a secret for the key `key_id`, or for a node. The caller holds `lock`.
+    """Return the lineage of a secret for the key `key_id`, or for a node. The caller holds `access_lock`.
 
     Raise Unauthenticated if the maker has lost its access since its request was authenticated.
     """

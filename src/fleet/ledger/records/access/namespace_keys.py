@@ -13,7 +13,7 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import FreshWideSelect, Record, Sql
 from fleet.ledger.records import events
-from fleet.ledger.records.access import descendants, lineages, revocations
+from fleet.ledger.records.access import access_lock, descendants, lineages, revocations
 from fleet.ledger.records.access.lineages import Lineage
 from fleet.ledger.records.access.revocations import AT_ONCE, Kind, Revocation
 from fleet.ledger.records.requests import idempotency
@@ -162,7 +162,7 @@ def create_key(
     where = {"namespace": namespace, "name": name}
 
     def work(conn: Connection) -> KeyView | None:
-        if not lineages.lock(conn, namespace):
+        if not access_lock.take(conn, namespace):
             return None
         lineage = lineages.of_new_secret(conn, maker, by)
         DELETE_EXPIRED.run(conn, where, age_us=0)
@@ -195,7 +195,7 @@ def rotate_key(
     where = {"namespace": namespace, "name": name}
 
     def work(conn: Connection) -> KeyView | None:
-        old = LOCK.run(conn, where).first() if lineages.lock(conn, namespace) else None
+        old = LOCK.run(conn, where).first() if access_lock.take(conn, namespace) else None
         if old is None:
             return None
         if grace_us and old.former_ends_at is not None:
@@ -224,7 +224,7 @@ def replace_key(db: Database, namespace: str, name: str, key_hash: str, *, by: A
     """Store the key of an `ADMIN_KEY_FILE`. It never expires, and replaces any key of that name."""
 
     def work(conn: Connection) -> None:
-        lineages.lock(conn, namespace)
+        access_lock.take(conn, namespace)
         old = GET.run(conn, namespace=namespace, name=name).first()
         if old is not None and old.key_hash != key_hash:
             revocations.add_key(conn, old)
@@ -252,7 +252,7 @@ def delete_key(
     attempts: list[tuple[str, Descendants]] = []
 
     def work(conn: Connection) -> Descendants | None:
-        lineages.lock(conn, namespace)
+        access_lock.take(conn, namespace)
         row = LOCK.run(conn, where).first()
         if row is None:
             return None

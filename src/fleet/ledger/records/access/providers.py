@@ -11,7 +11,7 @@ from sqlalchemy import Connection
 from fleet.ledger.db.database import Database
 from fleet.ledger.db.statements import FreshSelect, Source, Sql, from_row, to_json
 from fleet.ledger.records import events
-from fleet.ledger.records.access import lineages, revocations
+from fleet.ledger.records.access import access_lock, revocations
 from fleet.ledger.records.access.revocations import Kind, Revocation
 from fleet.model.access.actor import Actor
 from fleet.model.access.provider import Provider
@@ -43,7 +43,7 @@ def get(source: Source) -> StoredProvider | None:
 
 def lock(conn: Connection) -> StoredProvider | None:
     """Its row may be missing, so the lock is the one that all changes of access take."""
-    lineages.lock(conn)
+    access_lock.take(conn)
     return _provider_of(LOCK.first(conn))
 
 

@@ -4,7 +4,7 @@ from sqlalchemy import Connection
 
 from fleet.ledger.db.database import Database
 from fleet.ledger.records import events
-from fleet.ledger.records.access import descendants, grants, lineages, people, providers, sessions
+from fleet.ledger.records.access import access_lock, descendants, grants, lineages, people, providers, sessions
 from fleet.ledger.records.access.grant_losses import Loss
 from fleet.model.access.actor import Actor
 from fleet.model.access.grant import Holder
@@ -18,7 +18,7 @@ def sign_out(db: Database, named: Holder, *, with_descendants: bool, by: Actor) 
     """`named` is an address or a subject at the present provider."""
 
     def work(conn: Connection) -> Loss:
-        lineages.lock(conn)
+        access_lock.take(conn)
         person = _only_person(conn, named)
         ended = sum(sessions.end(conn, session, SessionEnd.BY_ADMIN) for session in sessions.of_person(conn, person))
         made = descendants.find(conn, lineages.person_id(person), actor=actor_of(person, frozenset({SYSTEM})))
