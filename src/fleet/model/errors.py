@@ -197,7 +197,7 @@ class ProviderUnavailable(FleetError):
 
 
 class ProviderRefusesClient(ProviderUnavailable):
-    """fleet's own id or secret is wrong, whoever signs in."""
+    """fleet's own id or secret is wrong, so every sign-in fails."""
 
 
 class WorkerUnavailable(FleetError):

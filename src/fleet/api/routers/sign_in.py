@@ -181,6 +181,6 @@ async def logout(request: Request, auth: AuthenticatorDep, bearer: BearerDep, bo
     if is_new:
         auth.clear_cache()
         await run_sync(auth.after_revocation, limiter=_ledger_threads)
-    else:  # whoever once had a token can repeat this, so it must cost little
+    else:  # the holder of an ended token can repeat this, so it must cost little
         await run_sync(auth.failures.token_failed, address, limiter=_ledger_threads)
     await sleep(REVOCATION_SECONDS)  # also for the retry of a sign-out whose response was lost

@@ -22,5 +22,5 @@ _ROUTINE: Final = frozenset({FLEET, RECOVERY, SCHEDULE, UNKNOWN})
 
 
 def is_routine(actor: Actor) -> bool:
-    """Whether nobody has asked for this work. Its events are so many that they stay out of the audit log."""
+    """Whether fleet began this work itself. Its events are so many that they stay out of the audit log."""
     return actor in _ROUTINE

@@ -66,7 +66,7 @@ class Grant:
         return self.subject == person.subject
 
     def awaits(self, person: Person) -> bool:
-        """Whether it belongs to nobody yet, and the person has its address."""
+        """Whether the grant has no subject yet, and the person has its address."""
         if self.subject is not None or self.issuer != person.issuer or person.email is None:
             return False
         return self.holder == Holder(HolderKind.EMAIL, folded_email(person.email))

@@ -48,7 +48,7 @@ QUOTE_CHARACTERS_MAX: Final = 200
 UNTRUSTED: Final = "its certificate is not trusted"
 OFFLINE_SCOPE: Final = "offline_access"
 USEFUL_SCOPES: Final = ("email", "profile", "groups", OFFLINE_SCOPE)
-# With a symmetric algorithm, whoever knows the published key could sign.
+# With a symmetric algorithm, the published key would suffice to forge a token.
 ALGORITHMS: Final = (
     "RS256",
     "RS384",

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from fleet.services.access.identity_provider import Identity, ProviderClient, Tokens
 
 CODE_ALPHABET: Final = "ABCDEFGHJKLMNPQRSTUVWXYZ23456789"
-CODE_CHARACTERS: Final = 16  # 80 bits: whoever has sent a person the link knows the rest of the secret
+CODE_CHARACTERS: Final = 16  # 80 bits: the sender of a link knows the rest of the secret
 GROUPS_NAMED_MAX: Final = 20
 _FLOW: Final = "sign-in flow"
 

@@ -168,7 +168,7 @@ def record_instance(
             disk_ids=disk_identity.of_listed(domain.disk_ids or {}, domain.data_disks),
             cdrom_ids=cdroms.ids_named(db, request.cdroms),
             needs_free_name=needs_free_name,
-            by=by if was_foreign else UNKNOWN,  # whoever finds a guest of fleet again has not created it
+            by=by if was_foreign else UNKNOWN,  # finding a guest of fleet again is no create
         ),
         events=(Event("instance", domain.uuid, "instance adopted", {"node": node.name, "origin": str(origin)}, by=by),),
     )

@@ -23,7 +23,7 @@ def record_range(db: Database, snapshot: DiskSnapshot, disk: str, by: Actor) -> 
 
 
 def copy_events(snapshot: DiskSnapshot, instance_uuid: str, by: Actor) -> tuple[Event, ...]:
-    """Whoever uses the instance that gets the disks can read them."""
+    """The users of the new instance can read the copied disks."""
     is_own = instance_uuid == snapshot.instance_uuid
     return () if is_own else (event_of(snapshot, COPIED, by, instance=instance_uuid),)
 

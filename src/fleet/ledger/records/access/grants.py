@@ -129,7 +129,7 @@ def delete(conn: Connection, grant: Grant, *, by: Actor) -> None:
 
 
 def awaiting(source: Source, person: Person) -> list[Grant]:
-    """Return the grants to the person's address that belong to nobody yet."""
+    """Return the grants to the person's address that are not bound to a subject yet."""
     if person.email is None:
         return []
     unbound = map(_grant_of, UNBOUND.all(source, email=folded_email(person.email)))
@@ -137,7 +137,7 @@ def awaiting(source: Source, person: Person) -> list[Grant]:
 
 
 def bind_address(conn: Connection, person: Person) -> None:
-    """From now on, the grants to the person's address belong to the person, whoever has that address later."""
+    """From now on, the grants to the person's address belong to the person, even if the address moves."""
     for grant in awaiting(conn, person):
         if BIND.run(conn, id=grant.id, subject=person.subject).rowcount:
             by = Actor(f"{grant.namespace}/person:{person.name}")

@@ -17,7 +17,7 @@ def first(db: Database) -> str | None:
 
 
 def discovery_age_seconds(db: Database, provider: StoredProvider) -> float | None:
-    """None: nobody has tried these settings."""
+    """None: fleet has not tried these settings."""
     summary = summaries.get(db, Subject.PROVIDER_DISCOVERY)
     return summary.age_seconds if summary and summary.body["settings_at_us"] == provider.updated_at_us else None
 
